@@ -12,7 +12,7 @@ use super::{Path, Payload, Segment};
 
 /// A change may not multiply its values until the text of a payload is longer than this, which is the default limit of a request. All
 /// replicas must decide alike, so it is not a setting, and it also applies to the log entries of releases that had no limit. A compaction
-/// of the store holds about eight payloads at once.
+/// of the store holds several payloads at once.
 pub const PAYLOAD_BYTES_MAX: usize = 32 << 20;
 
 /// Why a payload was not changed.

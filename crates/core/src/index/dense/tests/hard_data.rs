@@ -257,13 +257,13 @@ fn a_search_that_may_end_in_a_scan_is_not_quick() {
 /// Every other vector links to a placeholder, so the rows of the placeholders are always full.
 #[test]
 fn all_copies_of_a_placeholder_are_found() {
-    for count in [7, 12, 14, 20] {
+    for count in [7, 12, 14] {
         let mut numbers = Numbers(count as u64);
-        let mut vectors: Vectors = (0..2_000).map(|_| numbers.direction(128)).collect();
+        let mut vectors: Vectors = (0..6_000).map(|_| numbers.direction(128)).collect();
         vectors[..count].fill(vec![0.0; 128]);
         numbers.shuffle(&mut vectors);
         let mut fixture = indexed(Euclid, KINDS[0], EF / 2, &vectors);
-        let found = fixture.search(&[0.0; 128], &approximate(count, EF / 2));
+        let found = fixture.search(&[0.0; 128], &approximate(count, EF / 4));
         assert_ne!(found.cost.steps.iter().next().unwrap().0, Strategy::Scan);
         assert_eq!(found.hits.iter().filter(|hit| hit.1 == 0.0).count(), count);
     }
