@@ -15,7 +15,6 @@ use quiver_model::ShardId;
 use quiver_runtime::timing::INDEX_WAIT_MAX;
 use quiver_storage::PointDb;
 
-use crate::audits::Audits;
 use crate::disk_space::{self, DiskSpace};
 use crate::gpu::NodeGpu;
 use crate::healing::Healing;
@@ -255,10 +254,10 @@ fn build_indexes(signal: &Signal, shards: &Shards, number: usize, stop: &Stop) {
     }
 }
 
-/// Runs the thread that writes checkpoints, lets shards use the GPU, heals and audits indexes, and gives memory back.
+/// Runs the thread that writes checkpoints, lets shards use the GPU, heals indexes, and gives memory back.
 fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gpu, mut reclaim }: Upkeep) {
     let mut saved_at = std::collections::BTreeMap::new();
-    let (started, mut healing, mut audits) = (Instant::now(), Healing::new(), Audits::default());
+    let (started, mut healing) = (Instant::now(), Healing::new());
     while signal.wait_for(UPKEEP_TICK) {
         let table = shards.table();
         saved_at.retain(|id, _| table.running.contains_key(id));
@@ -304,7 +303,7 @@ fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gp
         }
         // After the checkpoints: a shard that waits for one to free its slots is not idle just after this.
         let lacks_copies = gpu.as_ref().is_some_and(|gpu| gpu.keep(&table));
-        if reclaim.tick(&table) | healing.tick(&table) | audits.tick(&table) || lacks_copies {
+        if reclaim.tick(&table) | healing.tick(&table) || lacks_copies {
             signal.notify();
         }
     }

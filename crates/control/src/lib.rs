@@ -24,7 +24,6 @@
 
 mod address;
 mod archive_tokens;
-mod audits;
 mod background;
 mod clock;
 mod closed_shards;
