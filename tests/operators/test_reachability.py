@@ -205,6 +205,15 @@ def embeddings(count, seed):
     return np.rint(1_000 * rows / np.linalg.norm(rows, axis=1, keepdims=True)).astype(int)
 
 
+def test_hubs_that_come_later_hide_no_older_points(node):
+    """They hide 300 of these 429 points before the audit. With so small an `m`, their rows have no room for all."""
+    c = Collection(node).create(embeddings(COUNT, 1))
+    c.upsert(range(COUNT, COUNT + 600), embeddings(600, 2) * 2 // 3)
+    c.wait_for_index()
+    c.assert_uses_index()
+    assert len(c.missing(range(0, COUNT, 7))) <= 120
+
+
 def test_a_hub_that_comes_later_is_found_by_all_queries(node):
     c = Collection(node).create(embeddings(COUNT, 1))
     c.upsert([COUNT], np.zeros((1, 256), int))

@@ -341,8 +341,6 @@ forward! {
     fn check_unread() -> Result<(), StorageError>;
     /// Looks for points that searches cannot reach. Searches scan those from then on, until index threads have linked them again.
     fn heal() -> crate::Healed;
-    /// Searches for the next few points of each graph by their own vectors. Those that are missed get more links from [`Shard::index_work`].
-    fn audit() -> quiver_core::index::Audited;
     /// Checks the invariants that hold between changes; for tests.
     fn validate() -> Result<(), String>;
 }

@@ -18,8 +18,7 @@ use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots, Unused};
 
 use crate::index::dense::{
-    Audited, BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, is_inverted_file,
-    saved_params,
+    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, is_inverted_file, saved_params,
 };
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
@@ -192,11 +191,6 @@ impl Column {
             Column::Sparse(_) => (false, 0),
             Column::Unscaled(scaled, _) => scaled.heal(scratch),
         }
-    }
-
-    /// Runs [`DenseIndex::audit`].
-    pub fn audit(&self, scratch: &mut Scratch) -> Audited {
-        self.dense().map_or(Audited::All, |index| index.audit(scratch))
     }
 
     /// Sets when removed slots are freed. Posting lists hold none.

@@ -41,7 +41,7 @@ mod rebuild;
 
 pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense::{
-    Audited, BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
+    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
     VectorIndex, Wanted,
 };
 pub use quantization::{CodeBuffer, CodeQuery};

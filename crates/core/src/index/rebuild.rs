@@ -112,7 +112,9 @@ impl Rebuild {
     /// Returns how many vectors the new index is still going to add by itself. It cannot read those of points that have been changed since
     /// they were copied, and only further copying removes them.
     fn backlog(&self) -> usize {
-        self.new.tail_len().saturating_sub(self.new.unreadable_len())
+        // An audit counts as a waiting vector, but it can go on after the new index has taken over.
+        let tail_len = self.new.dense().map_or(usize::MAX, |index| index.tail_len());
+        self.new.tail_len().min(tail_len).saturating_sub(self.new.unreadable_len())
     }
 
     /// Returns whether the new index is ready for [`Rebuild::copy_some`].
@@ -174,7 +176,7 @@ impl Rebuild {
             if self.backlog() > self.step_len / 8 + old.tail_len() {
                 return false;
             }
-            while new.tail_len() > old.tail_len() && new.work(scratch, 1) > 0 {}
+            while self.backlog() > old.tail_len() && new.work(scratch, 1) > 0 {}
         }
         if let Some((old, new)) = old.dense().zip(new.dense()) {
             if self.keeps_graph() {

@@ -72,7 +72,6 @@ enum Action {
         id: u64,
     },
     Heal,
-    Audit,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -352,7 +351,6 @@ impl World {
             Action::Restart if !is_nested => self.restart(),
             Action::Fork if !is_nested => self.fork(scratch),
             Action::Search { id } => self.search(id, scratch),
-            Action::Audit => _ = self.column().audit(scratch),
             Action::Heal => assert_eq!(self.column().heal(scratch).1, 0, "the safety net has caught something"),
             Action::StartRebuild { .. } | Action::Save | Action::Restart | Action::Fork => {}
         }
@@ -433,7 +431,6 @@ fn steps(size: u64) -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
         1 => Just(Action::Fork),
         2 => (0..size).prop_map(|id| Action::Search { id }),
         1 => Just(Action::Heal),
-        1 => Just(Action::Audit),
     ];
     let step = (action, 0..4_usize, prop_oneof![0..4_usize, 0..40_usize]);
     prop::collection::vec(step.prop_map(|(action, nested, place)| Step { action, nested, place }), 1..32)

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::index::Audited;
 use quiver_model::{NamedVectors, PointId, Slot, VectorName};
 use quiver_payload::index::Signature;
 use quiver_storage::StorageError;
@@ -59,11 +58,6 @@ impl Maintenance {
             healed.counts.extend((count > 0).then_some((name, count)));
         }
         healed
-    }
-
-    pub(crate) fn audit(&self) -> Audited {
-        let audited = self.state.by_name(|column| with_scratch(|scratch| column.audit(scratch)));
-        audited.into_values().max().unwrap_or(Audited::All)
     }
 
     /// Checks that the columns hold what the store does.

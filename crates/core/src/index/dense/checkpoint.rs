@@ -50,7 +50,7 @@ impl<R: Rows> VectorIndex<R> {
         let Trace { entry, linked, .. } = &trace;
         let mut waiting = Bitmap::new(linked.bound());
         self.note_relinks(linked, &mut waiting);
-        let more = encode_entry(*entry) | if waiting.count() == 0 { IS_SOUND } else { 0 };
+        let more = encode_entry(*entry) | if waiting.count() == 0 && !self.audit.is_due() { IS_SOUND } else { 0 };
         let mut out = Output::create(path, &Header { bound: linked.bound(), more, ..header })?;
         out.bitmap(linked)?;
         let mut cells = Vec::new();

@@ -33,7 +33,6 @@ mod vector_index;
 mod work;
 
 pub use checkpoint::Restoring;
-pub use hnsw::Audited;
 pub use invariants::BrokenIndex;
 pub use ivf::VECTORS_SUFFIX;
 pub(super) use ivf::is_inverted_file;

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quiver_paging::pager::{IndexFiles, Segments, Usage};
 use quiver_paging::slots::{Bitmap, LiveBits, Pin, Slots, Unused, slots_of_word};
 
-use super::hnsw::{Batch, Progress};
+use super::hnsw::{Audit, Batch, Progress};
 use super::ivf::{Indexed, InvertedFile};
 use super::recall::Recall;
 use super::repair::Sweep;
@@ -87,6 +87,7 @@ pub struct VectorIndex<R> {
     scan_bytes: AtomicU64,
     /// As in [`Tuning`]. Changed while `work` is locked, as slots are only queued if it is set.
     is_linking: AtomicBool,
+    pub(super) audit: Audit,
     pub(super) recall: Recall,
     #[cfg(feature = "gpu")]
     pub(in crate::index) gpu: Attachment,
@@ -152,6 +153,7 @@ impl<R: Rows> VectorIndex<R> {
             work: Mutex::new(WorkQueue::default()),
             scan_bytes: AtomicU64::new(Tuning::default().scan_bytes),
             is_linking: AtomicBool::new(Tuning::default().is_linking),
+            audit: Audit::default(),
             recall: Recall::new(params.ef_construction),
             #[cfg(feature = "gpu")]
             gpu: Attachment::new(),
@@ -327,7 +329,7 @@ impl<R: Rows> VectorIndex<R> {
         // A live slot that is not in the tail counts as linked, so this comes last.
         self.live.set(slot);
         *work.state(slot) = SlotState { stage, generation };
-        work.note_changes(1);
+        work.changes += 1;
     }
 
     /// Makes those of `slots` live whose rows and links were loaded, and returns the others.
@@ -344,7 +346,7 @@ impl<R: Rows> VectorIndex<R> {
         #[cfg(feature = "gpu")]
         self.gpu.note_loaded(&revived);
         self.live.add_all(&revived);
-        work.note_changes(revived.count());
+        work.changes += revived.count();
         others
     }
 
@@ -365,7 +367,7 @@ impl<R: Rows> VectorIndex<R> {
             return false;
         }
         self.rows.multi().iter().for_each(|rows| rows.remove(slot));
-        work.note_changes(1);
+        work.changes += 1;
         if self.is_flat() {
             work.state(slot).stage = Stage::Absent;
             self.slots.release(slot);
@@ -413,6 +415,7 @@ impl<R: Rows> VectorIndex<R> {
                         return done + 1;
                     }
                 }
+                (None, Structure::Graph(graph)) if self.is_auditing() && self.audit_some(graph, &pin, scratch) => {}
                 (Some(Task::Link(slot)), Structure::Inverted(inverted)) => match self.rows.read(&pin, slot) {
                     Ok(vector) => self.add_to_lists(inverted, &pin, scratch, (slot, R::numbers(&vector))),
                     Err(NotIntact) => self.abandon_link(slot),
@@ -433,9 +436,6 @@ impl<R: Rows> VectorIndex<R> {
                 _ => break,
             }
             done += 1;
-        }
-        if done == 0 && self.graph().is_some() {
-            done = std::mem::take(&mut self.work.lock().audit.missed_count);
         }
         // The writer has encoded these rows. They count, so that a checkpoint becomes due that spares a start this work.
         done + self.rows.multi().map_or(0, |rows| rows.take_encoded_rows() / (16 * ROWS_PER_UNIT))
@@ -489,9 +489,6 @@ impl<R: Rows> VectorIndex<R> {
         if work.sweep.is_none() && self.is_repair_due(&work) {
             work.repairs = Repairs::WhenMany;
             work.sweep = Some(Arc::new(self.start_sweep(&mut work)));
-        }
-        if work.sweep.is_some() || work.batch.is_some() || !work.to_link.is_empty() {
-            work.audit.passed = 0;
         }
         let sweep = work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned();
         if let Some(sweep) = sweep.filter(|_| !prefers_link) {
@@ -677,14 +674,24 @@ impl<R: Rows> VectorIndex<R> {
         self.tail.count()
     }
 
-    /// Number of vectors that are to be linked: those of the tail, or none while linking is off.
+    /// Returns the number of vectors that are to be linked: those of the tail, or none while linking is off. During an audit it is at least
+    /// one, so that whoever waits for the index also waits for that.
     pub fn waiting_len(&self) -> usize {
-        if self.is_linking.load(Ordering::Relaxed) { self.tail_len() } else { 0 }
+        if self.is_linking.load(Ordering::Relaxed) { self.unindexed_len() } else { 0 }
     }
 
     /// Number of vectors that are found through the graph, or of all if there is no graph.
     pub fn indexed_len(&self) -> usize {
-        self.live.count().saturating_sub(self.tail.count())
+        self.live.count().saturating_sub(self.unindexed_len())
+    }
+
+    fn unindexed_len(&self) -> usize {
+        // An audit is planned before the slot that causes it leaves the tail.
+        self.tail.count().max(usize::from(self.is_auditing() && self.live.count() > 0))
+    }
+
+    fn is_auditing(&self) -> bool {
+        self.audit.is_due() && self.is_linking.load(Ordering::Relaxed)
     }
 
     /// Number of removed vectors that walks may still pass through.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quiver_model::Slot;
 use quiver_paging::slots::{Bitmap, LiveBits};
 
-use super::hnsw::{Audit, Batch};
+use super::hnsw::Batch;
 use super::repair::Sweep;
 use crate::index::quantization::CodeBuffer;
 
@@ -44,7 +44,6 @@ pub(super) struct WorkQueue {
     pub(super) sweep: Option<Arc<Sweep>>,
     /// The vectors that were put, loaded or removed since the center of the codes was [checked](super::drift).
     pub(super) changes: usize,
-    pub(super) audit: Audit,
     /// For the vectors that are encoded under the lock of this queue.
     pub(super) buffer: CodeBuffer,
 }
@@ -74,12 +73,6 @@ impl WorkQueue {
             self.stages.resize(slot.index() + 1, SlotState::default());
         }
         &mut self.stages[slot.index()]
-    }
-
-    /// Notes that vectors were put, loaded or removed.
-    pub(super) fn note_changes(&mut self, count: usize) {
-        self.changes += count;
-        self.audit.passed = 0;
     }
 
     pub(super) fn stage(&self, slot: Slot) -> Stage {

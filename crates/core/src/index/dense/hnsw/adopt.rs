@@ -101,6 +101,7 @@ impl DenseIndex {
         self.claim_linked(&trace.linked);
         self.work.lock().to_relink.clone_from(&work.to_relink);
         drop(work);
+        self.audit.copy_from(&other.audit);
         let mut cells = Vec::new();
         for slot in trace.linked.iter() {
             graph.grow_to(slot);

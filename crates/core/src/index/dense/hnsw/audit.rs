@@ -1,12 +1,13 @@
-//! Tests by sample searches whether a graph leads to its points, and adds the links that are missing.
+//! Searches for points of a graph by their own vectors, and links those that are missed.
 //!
-//! Links are chosen once, among the points that exist then. Later points can make that choice wrong, above all [hubs](super::select):
-//!
-//! - A group of hubs draws the searches for older points to itself, and has no links to them. An *audit* therefore searches for every
-//!   point by its own vector after the graph has changed. A point that it does not find gets a link from where that search ended.
-//! - A hub is among the best hits of many queries, but only its few neighbors link to it. If a search for some other point misses it,
-//!   it gets links from all over the graph, as it would have had it come first.
+//! A group of [hubs](super::hubs) that comes late draws the searches for older points to itself, and has no links to them. An *audit* begins
+//! with the points that are suspected of that, and spreads along the links. Each repair pays for more searches. So an audit costs little if
+//! nothing is hidden, and covers the whole region if much is. It is index work, and the index is not complete before it has ended.
 
+use std::collections::{HashSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 use quiver_model::Slot;
 use quiver_paging::slots::Pin;
 
@@ -16,65 +17,113 @@ use crate::index::graph::Graph;
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
 use crate::index::vectors::{QueryBuffer, Rows};
 
-/// One step of an audit looks at so many slots.
-const STEP_LEN: usize = 32;
-/// So many random slots show whether a slot is a hub. They reveal one that is near to a twentieth of all nine times out of ten.
-const SAMPLE_SIZE: usize = 48;
-/// So many of those that are near to it are searched for.
-const SEARCH_COUNT: usize = 3;
-/// A slot is near to another one if it is nearer than one of its first so many links.
-const COMPARED_LINKS: usize = 4;
-/// One in this many of the slots that are near to a hub link to it. A search passes dozens of them.
-const LINKING_ONE_IN: usize = 6;
+/// One unit of work searches for so many slots.
+const STEP_LEN: usize = 4;
+/// A repair pays for so many searches, so an audit goes on while more than one point in this many is missed.
+const SEARCHES_PER_REPAIR: usize = 256;
+/// An audit ends after so many searches without a repair, so it does not go far beyond the region in which points were hidden.
+const SEARCHES_AHEAD_MAX: usize = 2_048;
+const SUSPECTS_MAX: usize = 1 << 16;
 
-/// How far the audit of a graph has come.
+/// The searches that are planned for a graph. Lock order: `round`, then `suspects`.
 #[derive(Debug, Default)]
 pub(in crate::index::dense) struct Audit {
-    /// The number of slots that it has passed. The next one has these bits in reverse order, so any part of an audit is an even sample.
-    count: u32,
-    /// The number of slots that it has passed since the graph last changed.
-    pub(in crate::index::dense) passed: usize,
-    /// The number of points that have got links. They count as work, so that a checkpoint becomes due.
-    pub(in crate::index::dense) missed_count: usize,
+    round: Mutex<Round>,
+    /// These wait for the next round, because the current one may already have passed their region.
+    suspects: Mutex<Vec<Slot>>,
+    /// Whether there is a round or a suspect. It changes under the lock of `suspects`.
+    is_due: AtomicBool,
 }
 
-/// The result of one step of an audit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Audited {
-    /// Every point has been searched for since the last change.
-    All,
-    /// More steps have to follow.
-    Some,
-    /// A search has missed a point, which has got more links. The index threads should be woken.
-    Missed,
+/// A breadth-first search from some suspects, which takes each slot at most once.
+#[derive(Clone, Debug, Default)]
+struct Round {
+    /// The slots may have been removed or reused since they were queued.
+    queue: VecDeque<Slot>,
+    seen: HashSet<Slot>,
+    /// The number of searches that have been paid for.
+    credit: usize,
+}
+
+impl Audit {
+    pub(in crate::index::dense) fn is_due(&self) -> bool {
+        self.is_due.load(Ordering::SeqCst)
+    }
+
+    /// Plans to search for these slots.
+    pub(super) fn suspect(&self, slots: &[Slot]) {
+        let mut suspects = self.suspects.lock();
+        suspects.extend(slots);
+        // Audits have to wait while other slots are linked. This bounds their memory, and a round spreads from the rest.
+        if suspects.len() > SUSPECTS_MAX {
+            *suspects = suspects.iter().copied().step_by(2).collect();
+        }
+        self.is_due.fetch_or(!slots.is_empty(), Ordering::SeqCst);
+    }
+
+    /// Continues the audit of a graph that was copied.
+    pub(super) fn copy_from(&self, other: &Audit) {
+        let (round, suspects) = (other.round.lock(), other.suspects.lock());
+        (*self.round.lock(), *self.suspects.lock()) = (round.clone(), suspects.clone());
+        self.is_due.store(other.is_due(), Ordering::SeqCst);
+    }
+}
+
+impl Round {
+    fn new(suspects: Vec<Slot>) -> Round {
+        let mut seen = HashSet::new();
+        let queue: VecDeque<Slot> = suspects.into_iter().filter(|slot| seen.insert(*slot)).collect();
+        Round { credit: queue.len(), queue, seen }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.credit == 0 || self.queue.is_empty()
+    }
+
+    fn next(&mut self) -> Option<Slot> {
+        self.credit = self.credit.checked_sub(1)?;
+        self.queue.pop_front()
+    }
+
+    fn note_repair(&mut self) {
+        self.credit = self.credit.max((self.credit + SEARCHES_PER_REPAIR).min(SEARCHES_AHEAD_MAX));
+    }
+
+    fn spread_to(&mut self, neighbors: impl Iterator<Item = Slot>) {
+        self.queue.extend(neighbors.filter(|slot| self.seen.insert(*slot)));
+    }
 }
 
 impl<R: Rows> VectorIndex<R> {
-    /// Searches for the next few points of a graph.
-    pub fn audit(&self, scratch: &mut Scratch) -> Audited {
-        let (pin, mut work) = (self.slots.pin(), self.work.lock());
-        let (bound, end) = (work.bound(), work.bound().next_power_of_two().max(STEP_LEN));
-        let Some(graph) = self.graph().filter(|_| work.audit.passed < end) else { return Audited::All };
-        let first = work.audit.count;
-        work.audit.count = first.wrapping_add(STEP_LEN as u32);
-        work.audit.passed += STEP_LEN;
-        drop(work);
-        let slots = (0..STEP_LEN as u32).map(|nth| Slot((first + nth).reverse_bits() >> (u32::BITS - end.ilog2())));
-        let mut missed_count = 0;
-        for slot in slots.filter(|slot| slot.index() < bound && self.is_searchable(*slot)) {
-            if self.is_missed(graph, &pin, scratch, (slot, slot), 1) {
-                self.link_from_pool(graph, &pin, scratch, slot);
-                missed_count += 1;
-            }
-            // Otherwise the test for hubs would read hundreds of vectors for each point.
-            missed_count += usize::from(!self.needs_reads(&pin, slot) && self.link_to_hub(graph, &pin, scratch, slot));
+    /// Does one step of the audit, and returns whether there was one to do. Only one thread does that at a time.
+    pub(in crate::index::dense) fn audit_some(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch) -> bool {
+        let Some(mut round) = self.audit.round.try_lock() else { return false };
+        if round.has_ended() {
+            *round = Round::new(std::mem::take(&mut self.audit.suspects.lock()));
         }
-        self.work.lock().audit.missed_count += missed_count;
-        if missed_count > 0 { Audited::Missed } else { Audited::Some }
+        for _ in 0..STEP_LEN {
+            let Some(slot) = round.next().filter(|slot| self.is_searchable(*slot)) else { continue };
+            if self.is_missed(graph, pin, scratch, (slot, slot), 1) {
+                if self.link_from_pool(graph, pin, scratch, slot) {
+                    round.note_repair();
+                } else {
+                    // This pays for nothing. Otherwise every audit would pass through the whole of a graph whose rows are too short.
+                    self.relink(graph, pin, scratch, slot);
+                }
+            }
+            round.spread_to(graph.neighbors(slot, 0));
+        }
+        if round.has_ended() {
+            *round = Round::default();
+            let suspects = self.audit.suspects.lock();
+            self.audit.is_due.store(!suspects.is_empty(), Ordering::SeqCst);
+        }
+        true
     }
 
-    /// Adds a link to `slot` to the row of the nearest candidate that has room. Pruning a row could hide another point.
-    fn link_from_pool(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
+    /// Adds a link to `slot` to the row of the nearest candidate that has room, and returns whether one has. Pruning a row could hide
+    /// another point.
+    fn link_from_pool(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
         // The distances of the walk may be too coarse to tell which candidates other searches would find too.
         let Scratch { pool, fresh, distances, .. } = scratch;
         fresh.clear();
@@ -82,27 +131,18 @@ impl<R: Rows> VectorIndex<R> {
         self.score(pin, self.rows.slot_query(pin, slot), fresh, distances);
         pool.replace(fresh, distances);
         let mut owners = pool.sorted().iter().map(|of| of.slot());
-        let is_linked = owners.any(|owner| {
+        owners.any(|owner| {
             let row = graph.edit(owner, 0, &self.live);
             owner != slot && self.live.contains(owner) && row.push(slot)
-        });
-        if !is_linked {
-            self.work.lock().to_relink.push_back(slot);
-        }
+        })
     }
 
-    fn is_searchable(&self, slot: Slot) -> bool {
+    pub(super) fn is_searchable(&self, slot: Slot) -> bool {
         self.live.contains(slot) && self.encoded.contains(slot) && !self.tail.contains(slot)
     }
 
-    /// Returns whether comparing other slots with this one reads their vectors from the disk.
-    fn needs_reads(&self, pin: &Pin<'_>, slot: Slot) -> bool {
-        let codes = self.rows.dense().filter(|rows| rows.is_evicted()).and_then(|rows| rows.codes());
-        codes.is_some_and(|codes| codes.coarse_row(pin, slot).is_none())
-    }
-
     /// Returns whether a search for the vector of `query` misses `target`, although that is among the best `limit` hits.
-    fn is_missed(
+    pub(super) fn is_missed(
         &self,
         graph: &Graph,
         pin: &Pin<'_>,
@@ -162,45 +202,5 @@ impl<R: Rows> VectorIndex<R> {
             scratch.offer_leaders(&leaders, |slot| self.live.contains(slot));
         }
         !reaches(scratch)
-    }
-
-    /// Returns whether `slot` is about as near to `other` as the nearest neighbors of that are.
-    fn is_near(&self, graph: &Graph, pin: &Pin<'_>, slot: Slot, other: Slot) -> bool {
-        let (mut slots, mut distances) = ([slot; 1 + COMPARED_LINKS], [0.0; 1 + COMPARED_LINKS]);
-        // The first link is that of the cycle.
-        slots[1..].iter_mut().zip(graph.neighbors(other, 0).skip(1)).for_each(|(place, link)| *place = link);
-        self.rows.score(pin, self.rows.slot_query(pin, other), &slots, &mut distances);
-        distances[1..].iter().any(|distance| distances[0] < *distance)
-    }
-
-    /// Returns whether a slot that has just been linked is near even to its farthest candidates, which are still in the pool.
-    pub(super) fn may_be_hub(&self, graph: &Graph, pin: &Pin<'_>, scratch: &Scratch, slot: Slot) -> bool {
-        let candidates = scratch.pool.sorted();
-        let farthest = candidates.iter().rev().map(|of| of.slot()).filter(|other| self.is_searchable(*other));
-        candidates.len() > self.params.ef_construction / 2
-            && farthest.take(2).take_while(|other| self.is_near(graph, pin, slot, *other)).count() == 2
-    }
-
-    /// Gives a linked slot more incoming links if it is a hub that searches miss, and returns whether it is.
-    pub(super) fn link_to_hub(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
-        let (bound, stop) = (self.slots.used_bound() as u32, Stop::of_thread());
-        let mut random = fastrand::Rng::with_seed(u64::from(slot.0) << 32 | u64::from(bound));
-        let is_near =
-            |other: &Slot| *other != slot && self.is_searchable(*other) && self.is_near(graph, pin, slot, *other);
-        let sample = std::iter::repeat_with(|| Slot(random.u32(..bound.max(1)))).take(SAMPLE_SIZE);
-        let limit = Ring::of(1).end();
-        if !sample
-            .filter(is_near)
-            .take(SEARCH_COUNT)
-            .any(|other| self.is_missed(graph, pin, scratch, (other, slot), limit))
-        {
-            return false;
-        }
-        // At random, because the data may follow a pattern in the order of the slots.
-        let others = (0..bound).map(Slot).filter(|_| random.usize(..LINKING_ONE_IN) == 0);
-        for other in others.take_while(|_| stop.poll().is_ok()).filter(is_near) {
-            self.link_back(graph, pin, scratch, (other, 0), slot);
-        }
-        true
     }
 }

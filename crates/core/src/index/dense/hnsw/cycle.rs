@@ -177,12 +177,13 @@ impl<R: Rows> VectorIndex<R> {
         unreachable.len()
     }
 
-    /// Plans to link those slots once more to which few links lead.
+    /// Plans to link those slots once more to which few links lead, and to search for a sample of the others.
     pub(in crate::index::dense) fn strengthen(&self, graph: &Graph) {
         self.plan_relinks(graph, &mut self.work.lock(), FEW_LINKS);
     }
 
     fn plan_relinks(&self, graph: &Graph, work: &mut WorkQueue, links_max: u8) {
+        self.audit.suspect(&self.sample());
         let (live, mut counts) = (work.linked_where(|slot| self.live.contains(slot)), vec![0_u8; work.bound()]);
         for neighbor in live.iter().flat_map(|slot| graph.neighbors(slot, 0)) {
             counts.get_mut(neighbor.index()).into_iter().for_each(|count| *count = count.saturating_add(1));

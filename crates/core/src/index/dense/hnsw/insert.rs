@@ -52,15 +52,16 @@ impl<R: Rows> VectorIndex<R> {
     ) {
         self.write_links(graph, pin, scratch, (slot, 0), candidates);
         let may_be_hub = self.may_be_hub(graph, pin, scratch, slot);
+        self.suspect_hidden(graph, pin, scratch, slot, may_be_hub);
         let places = self.places_in_cycle(graph, pin, scratch, slot);
+        if may_be_hub {
+            self.link_to_hub(graph, pin, scratch, slot);
+        }
         let_others_act();
         self.finish_link_after(slot, &places);
         // Its neighbors were removed meanwhile, or the first slots of a graph were linked at the same time.
         if places.is_empty() && graph.next(slot) != slot {
             self.work.lock().to_relink.push_back(slot);
-        }
-        if may_be_hub {
-            self.link_to_hub(graph, pin, scratch, slot);
         }
     }
 

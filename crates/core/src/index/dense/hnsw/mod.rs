@@ -1,10 +1,9 @@
 //! Searches and builds the HNSW [graph](crate::index::graph) of an index.
 //!
 //! `walk` is the beam search, and `filtered_walk` restricts it to a filter. `insert` links new vectors, and `select` chooses among their
-//! candidates. `cycle` keeps all of them reachable, and `audit` tests that searches find them.
-//! `bulk` and `partitions` find the candidates for many insertions at once. `moves` gives a
+//! candidates. `cycle` keeps all of them reachable. `bulk` and `partitions` find the candidates for many insertions at once. `moves` gives a
 //! vector another slot, and `adopt` takes the links of another graph. The other modules preserve recall on hard data: `relative` handles
-//! widely differing lengths, and `crowds` and `outposts` handle near-duplicates and groups of hubs.
+//! widely differing lengths, `crowds` and `outposts` handle near-duplicates, and `hubs` and `audit` handle vectors that are near to all others.
 
 mod adopt;
 mod audit;
@@ -12,6 +11,7 @@ mod bulk;
 mod crowds;
 mod cycle;
 mod filtered_walk;
+mod hubs;
 mod insert;
 mod moves;
 mod outposts;
@@ -22,7 +22,6 @@ mod walk;
 
 pub(super) use adopt::is_adoptable;
 pub(super) use audit::Audit;
-pub use audit::Audited;
 pub(super) use bulk::{Batch, Progress};
 pub(super) use cycle::Trace;
 pub(super) use filtered_walk::{Ended, Members, RARE};

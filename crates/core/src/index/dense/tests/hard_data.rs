@@ -290,6 +290,53 @@ fn lost_count(fixture: &mut Fixture, chunks: &[Vec<f32>], filter: Option<&Bitmap
     chunks.iter().filter(is_lost).count()
 }
 
+/// Writes a checkpoint and loads it. Each of the `vectors` is in the slot of its position.
+fn restarted(fixture: &Fixture, vectors: &[Vec<f32>]) -> Fixture {
+    let folder = tempfile::tempdir().unwrap();
+    let (of_graph, of_slots, pin) = (folder.path().join("graph"), folder.path().join("slots"), fixture.slots.pin());
+    fixture.index.write_checkpoint(&pin, &of_graph, 1).unwrap();
+    fixture.slots.write_checkpoint(&pin, &of_slots, 1).unwrap();
+    let slots = Arc::new(Slots::load(None, &of_slots, 1).unwrap());
+    let restoring = DenseIndex::load(Arc::clone(&slots), *fixture.index.params(), None, &of_graph, 1).unwrap();
+    slots
+        .live()
+        .iter()
+        .for_each(|slot| restoring.put(slot, &as_stored(fixture.index.params().metric, &vectors[slot.index()])));
+    let loaded = Fixture::over(Arc::clone(&slots), restoring.finish());
+    slots.finish_loading();
+    loaded
+}
+
+/// The hubs are in one of three clusters, and most of them have only other hubs as candidates.
+#[test]
+fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
+    let mut numbers = Numbers(11);
+    let centers: Vectors = (0..3).map(|_| scaled(&numbers.direction(64), 0.7)).collect();
+    let mut vectors: Vectors = (0..9_000).map(|nth| numbers.near(&centers[nth / 3_000], 1.0)).collect();
+    let mut fixture = indexed(Euclid, GRAPH, EF, &vectors);
+    let sample: Vectors = vectors[..3_000].iter().step_by(6).cloned().collect();
+    for _ in 0..800 {
+        vectors.push(numbers.near(&centers[0], 0.6));
+        fixture.put_vector(&vectors[vectors.len() - 1]);
+    }
+    while fixture.index.tail_len() > 0 {
+        fixture.index.work(&mut fixture.scratch, 1);
+    }
+    let hidden = lost_count(&mut fixture, &sample, None);
+    assert!(hidden > 20, "the hubs hide only {hidden} points before the audit");
+
+    for mut fixture in [restarted(&fixture, &vectors), fixture] {
+        assert_eq!((fixture.index.waiting_len(), fixture.index.indexed_len()), (1, vectors.len() - 1));
+        while fixture.index.waiting_len() > 0 {
+            fixture.index.work(&mut fixture.scratch, 1);
+        }
+        assert_eq!(fixture.index.work(&mut fixture.scratch, 1), 0);
+        let lost = lost_count(&mut fixture, &sample, None);
+        assert!(lost <= 2, "{lost} of {hidden} points are still hidden");
+        assert_eq!(restarted(&fixture, &vectors).index.waiting_len(), 0);
+    }
+}
+
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
 fn small_and_large(numbers: &mut Numbers, chunk_count: usize, noise: f32) -> (Vectors, Vectors) {
     let small = (0..1_000 / chunk_count).flat_map(|_| numbers.document(128, chunk_count, noise)).collect();
@@ -320,15 +367,7 @@ fn small_documents_are_found_with_a_filter_after_removals_and_after_a_restart() 
     (0..6_000).filter(|slot| slot % 10 < 9).for_each(|slot| _ = filter.set(Slot(slot)));
     assert!(lost_count(&mut fixture, &small, Some(&filter)) <= 5);
 
-    let folder = tempfile::tempdir().unwrap();
-    let (of_graph, of_slots, pin) = (folder.path().join("graph"), folder.path().join("slots"), fixture.slots.pin());
-    fixture.index.write_checkpoint(&pin, &of_graph, 1).unwrap();
-    fixture.slots.write_checkpoint(&pin, &of_slots, 1).unwrap();
-    let slots = Arc::new(Slots::load(None, &of_slots, 1).unwrap());
-    let restoring = DenseIndex::load(Arc::clone(&slots), *fixture.index.params(), None, &of_graph, 1).unwrap();
-    slots.live().iter().for_each(|slot| restoring.put(slot, &as_stored(Cosine, &vectors[slot.index()])));
-    let mut loaded = Fixture::over(Arc::clone(&slots), restoring.finish());
-    slots.finish_loading();
+    let mut loaded = restarted(&fixture, &vectors);
     assert!(lost_count(&mut loaded, &small, None) <= 5);
 
     // The outposts, and the first chunks of each document, which have most of the links to other documents.

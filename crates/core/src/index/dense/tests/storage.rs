@@ -148,11 +148,11 @@ fn oversampling_finds_more_and_exact_vectors_most() {
     // In tighter clusters, a search would give up its codes.
     let mut fixture = Fixture::with_spread(Metric::Euclid, 64, storage, None, 1.0);
     let mut recall = |ef, codes| fixture.recall(&SearchParams { codes, ..params(ef) });
-    let by_estimates = recall(20, QuantizationParams { rescores: false, ..QuantizationParams::default() });
-    let rescored = recall(20, QuantizationParams::default());
-    let oversampled = recall(20, QuantizationParams { oversampling: 8.0, ..QuantizationParams::default() });
+    let by_estimates = recall(10, QuantizationParams { rescores: false, ..QuantizationParams::default() });
+    let rescored = recall(10, QuantizationParams::default());
+    let oversampled = recall(10, QuantizationParams { oversampling: 8.0, ..QuantizationParams::default() });
     let by_vectors = recall(20, QuantizationParams { is_ignored: true, ..QuantizationParams::default() });
-    assert!(by_estimates < rescored - 0.02 && rescored < oversampled - 0.01, "{by_estimates} {rescored} {oversampled}");
+    assert!(by_estimates < rescored - 0.02 && rescored < oversampled - 0.02, "{by_estimates} {rescored} {oversampled}");
     assert!(oversampled > 0.95 && by_vectors > rescored, "{oversampled} {by_vectors}");
 }
 
