@@ -112,7 +112,7 @@ impl Rebuild {
     /// Returns how many vectors the new index is still going to add by itself. It cannot read those of points that have been changed since
     /// they were copied, and only further copying removes them.
     fn backlog(&self) -> usize {
-        // An audit counts as a waiting vector, but it can go on after the new index has taken over.
+        // An audit also counts as a waiting vector.
         let tail_len = self.new.dense().map_or(usize::MAX, |index| index.tail_len());
         self.new.tail_len().min(tail_len).saturating_sub(self.new.unreadable_len())
     }
@@ -169,11 +169,12 @@ impl Rebuild {
         Ok(if self.finish(scratch, tuning) { Copied::All } else { Copied::Some(count) })
     }
 
-    /// Completes the new column, which has all vectors, unless too many of them are still unindexed.
+    /// Completes the new column, which has all vectors, unless too many of them are still unindexed, or may be hidden.
     fn finish(&self, scratch: &mut Scratch, tuning: Tuning) -> bool {
         let Rebuild { old, new, .. } = self;
         if self.waits() {
-            if self.backlog() > self.step_len / 8 + old.tail_len() {
+            let is_auditing = new.dense().is_some_and(|index| index.is_auditing());
+            if is_auditing || self.backlog() > self.step_len / 8 + old.tail_len() {
                 return false;
             }
             while self.backlog() > old.tail_len() && new.work(scratch, 1) > 0 {}

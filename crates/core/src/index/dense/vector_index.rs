@@ -690,7 +690,7 @@ impl<R: Rows> VectorIndex<R> {
         self.tail.count().max(usize::from(self.is_auditing() && self.live.count() > 0))
     }
 
-    fn is_auditing(&self) -> bool {
+    pub(in crate::index) fn is_auditing(&self) -> bool {
         self.audit.is_due() && self.is_linking.load(Ordering::Relaxed)
     }
 
