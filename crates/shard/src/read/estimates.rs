@@ -47,7 +47,7 @@ impl Reader {
         &self,
         query: &Nearest<'_>,
         (column, pin): (&Column, &Pin<'_>),
-        plan: &SearchPlan,
+        plan: &SearchPlan<'_>,
         mut slots: Vec<SlotEstimate>,
     ) -> Result<Estimates, ReadError> {
         /// Rescoring seldom needs more than twice as many candidates as hits, plus this many.

@@ -417,7 +417,7 @@ impl<'a> Planner<'a> {
                 self.slots_where(within, |slot| point(slot).is_some_and(is_in))?
             }
             Condition::Nested { key, filter } => {
-                ConditionBounds::between(RoaringBitmap::new(), self.nested_upper(&each(key), filter, within)?)
+                ConditionBounds::between(RoaringBitmap::new(), self.nested_upper(&mut each(key), filter, within)?)
             }
             Condition::Filter(filter) => self.filter(filter, within)?,
             Condition::Expired(expiry, now) => match expiry_index(self.fields, expiry) {
@@ -447,7 +447,7 @@ impl<'a> Planner<'a> {
 
     /// The slots of `within` where an element at `inside` may pass `filter`. The indexes only have the values of all
     /// elements together, so a slot remains if each condition is satisfied by some element.
-    fn nested_upper(&self, inside: &Path, filter: &Filter, within: &Slots<'a>) -> Result<Slots<'a>, Stopped> {
+    fn nested_upper(&self, inside: &mut Path, filter: &Filter, within: &Slots<'a>) -> Result<Slots<'a>, Stopped> {
         let mut upper = within.clone();
         for condition in &filter.must {
             upper = self.element_upper(inside, condition, &upper)?;
@@ -463,11 +463,18 @@ impl<'a> Planner<'a> {
         Ok(any.unwrap_or(upper))
     }
 
-    fn element_upper(&self, inside: &Path, condition: &Condition, within: &Slots<'a>) -> Result<Slots<'a>, Stopped> {
+    fn element_upper(
+        &self,
+        inside: &mut Path,
+        condition: &Condition,
+        within: &Slots<'a>,
+    ) -> Result<Slots<'a>, Stopped> {
         self.stop.poll()?;
         Ok(match condition {
             Condition::Field(field) => {
-                let Some(index) = self.fields.index(&joined(inside, &field.key)) else { return Ok(within.clone()) };
+                let Some(index) = with_key(inside, &field.key, |path| self.fields.index(path)) else {
+                    return Ok(within.clone());
+                };
                 match field.effective_predicates() {
                     // Elements without the field satisfy these, whatever the others have.
                     EffectivePredicates::Count(bounds) if bounds.contains(0) => within.clone(),
@@ -475,11 +482,13 @@ impl<'a> Planner<'a> {
                     _ => field_bounds(index, field, within, self.stop)?.upper,
                 }
             }
-            Condition::IsNull(key) => match self.fields.index(&joined(inside, key)) {
+            Condition::IsNull(key) => match with_key(inside, key, |path| self.fields.index(path)) {
                 Some(index) => index.null(within).into(),
                 None => within.clone(),
             },
-            Condition::Nested { key, filter } => self.nested_upper(&each(&joined(inside, key)), filter, within)?,
+            Condition::Nested { key, filter } => {
+                with_key(inside, &each(key), |path| self.nested_upper(path, filter, within))?
+            }
             Condition::Filter(filter) => self.nested_upper(inside, filter, within)?,
             // Elements never satisfy these.
             Condition::HasId(_) | Condition::HasVector(_) | Condition::Slice { .. } | Condition::Expired(..) => {
@@ -550,10 +559,13 @@ fn each(key: &Path) -> Path {
     key
 }
 
-/// `key` of the elements at `inside`, as a path from the payload's root.
-fn joined(inside: &Path, key: &Path) -> Path {
-    let mut whole = inside.clone();
-    whole.rest.push(Segment::Key(key.first.clone()));
-    whole.rest.extend(key.rest.iter().cloned());
-    whole
+/// Calls `then` with `key` of the elements at `inside`, as a path from the payload's root. It extends `inside` meanwhile, because that may be
+/// too long to be copied for each condition.
+fn with_key<T>(inside: &mut Path, key: &Path, then: impl FnOnce(&mut Path) -> T) -> T {
+    let len = inside.rest.len();
+    inside.rest.push(Segment::Key(key.first.clone()));
+    inside.rest.extend(key.rest.iter().cloned());
+    let result = then(inside);
+    inside.rest.truncate(len);
+    result
 }

@@ -3,6 +3,7 @@
 //! A filter is first evaluated to the exact set of matching slots (`plan`). The vector index chooses its own plan by
 //! their number. A broad filter that would take long to evaluate is tested on the nearest points instead (`candidates`).
 
+use std::borrow::Cow;
 use std::cmp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -258,7 +259,7 @@ impl Reader {
         let query = &query.for_one_of(sharing, &column);
         let (cost, searched) = loop {
             let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_deref());
-            let found = match (&plan.lazy, &plan.rest) {
+            let found = match (&plan.lazy, plan.rest.as_deref()) {
                 (Some(lazy), Some(filter)) => {
                     let search = CandidateSearch { reader: self, column: &column, pin: &pin, filter, stop };
                     search.run(lazy, query.vector, &params)?
@@ -292,7 +293,7 @@ impl Reader {
             };
             let seen_ties = column.dense().map_or(0, |_| with_scratch(|scratch| scratch.tied_after(params.k)));
             let ends_in_long_tie = found.hits.len() >= LONG_TIE_MIN && {
-                let unevaluated = plan.rest.as_ref().filter(|_| plan.lazy.is_some());
+                let unevaluated = plan.rest.as_deref().filter(|_| plan.lazy.is_some());
                 let ties = TieSearch {
                     reader: self,
                     column: &column,
@@ -362,7 +363,7 @@ impl Reader {
         &self,
         query: &Nearest<'_>,
         (column, pin): (&Column, &Pin<'_>),
-        plan: &SearchPlan,
+        plan: &SearchPlan<'_>,
         (found, wanted): (SlotHits, usize),
     ) -> Result<(Found, bool), ReadError> {
         let is_cut = found.hits.len() >= wanted;
@@ -372,7 +373,7 @@ impl Reader {
         let distance = |stored: &Vector| query.distance_to(column, stored);
         if column.is_on_disk() || hits.iter().any(|(hit, _)| hit.distance == UNREADABLE) {
             for (mut hit, run) in std::mem::take(&mut hits) {
-                if self.correct((query.using, column), (pin, plan.rest.as_ref()), &mut hit, distance)? {
+                if self.correct((query.using, column), (pin, plan.rest.as_deref()), &mut hit, distance)? {
                     hits.push((hit, run));
                 }
             }
@@ -396,7 +397,7 @@ impl Reader {
         slots: impl ExactSizeIterator<Item = (Slot, f32, usize)>,
         query: &Nearest<'_>,
         (column, pin): (&Column, &Pin<'_>),
-        plan: &SearchPlan,
+        plan: &SearchPlan<'_>,
     ) -> Result<Vec<(Hit, Option<usize>)>, ReadError> {
         let ids = self.state.ids.read();
         let is_unchanged = plan.since.is_some() && self.state.moment() == plan.since;
@@ -420,7 +421,7 @@ impl Reader {
         hits: &mut Vec<(Hit, Option<usize>)>,
         query: &Nearest<'_>,
         (column, pin): (&Column, &Pin<'_>),
-        plan: &SearchPlan,
+        plan: &SearchPlan<'_>,
     ) -> Result<(), ReadError> {
         // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
         hits.sort_by(|(a, _), (b, _)| a.id.cmp(&b.id).then(b.version.cmp(&a.version)));
@@ -430,11 +431,11 @@ impl Reader {
         let replaced = self.state.replaced.since(plan.mark, |id| plan.rest.is_some() && is_hit(id));
         hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
         self.score_changed(
-            (replaced, plan.rest.as_ref()),
+            (replaced, plan.rest.as_deref()),
             |slot| column.distance(pin, query.vector, slot),
             |id, version, distance| hits.push((Hit { id, version, distance }, None)),
         )?;
-        if let Some(filter) = &plan.rest {
+        if let Some(filter) = plan.rest.as_deref() {
             let distance = |stored: &Vector| query.distance_to(column, stored);
             for (mut hit, tag) in std::mem::take(hits) {
                 if !self.is_behind_store(&hit)? {
@@ -465,21 +466,21 @@ impl Reader {
     }
 
     /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.
-    fn plan(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
+    fn plan<'f>(&self, pin: &Pin<'_>, filter: Option<&'f Filter>, stop: &Stop) -> Result<SearchPlan<'f>, ReadError> {
         let mut plan = self.unevaluated_plan(filter);
-        plan.matching = plan.rest.as_ref().map(|rest| self.cached_matching_slots(pin, rest, stop)).transpose()?;
+        plan.matching = plan.rest.as_deref().map(|rest| self.cached_matching_slots(pin, rest, stop)).transpose()?;
         Ok(plan)
     }
 
     /// Like [`Reader::plan`], but leaves a broad filter to be tested on the nearest points where that is faster.
-    fn plan_lazily(
+    fn plan_lazily<'f>(
         &self,
         (column, pin): (&Column, &Pin<'_>),
-        query: &Nearest<'_>,
+        query: &Nearest<'f>,
         stop: &Stop,
-    ) -> Result<SearchPlan, ReadError> {
+    ) -> Result<SearchPlan<'f>, ReadError> {
         let mut plan = self.unevaluated_plan(query.filter);
-        if let Some(filter) = &plan.rest {
+        if let Some(filter) = plan.rest.as_deref() {
             plan.lazy = CandidateSearch { reader: self, column, pin, filter, stop }.plan(query)?;
             plan.matching = match &plan.lazy {
                 Some(lazy) => lazy.possible(),
@@ -502,18 +503,23 @@ impl Reader {
         Ok(plan)
     }
 
-    fn unevaluated_plan(&self, filter: Option<&Filter>) -> SearchPlan {
+    fn unevaluated_plan<'f>(&self, filter: Option<&'f Filter>) -> SearchPlan<'f> {
         let (mark, since) = (self.state.replaced.mark(), self.state.moment());
         let mut plan = SearchPlan { mark, since, ..SearchPlan::default() };
         let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return plan };
-        let mut rest = filter.clone();
-        rest.must_not.retain(|condition| match condition {
-            Condition::HasId(ids) if plan.excluded.len() + ids.len() <= EXCLUDED_IDS_MAX => {
-                plan.excluded.extend(ids.iter().cloned());
-                false
-            }
-            _ => true,
-        });
+        // All prefetches of a query share its filter, which may be large.
+        let mut rest = Cow::Borrowed(filter);
+        let is_short =
+            |condition: &Condition| matches!(condition, Condition::HasId(ids) if ids.len() <= EXCLUDED_IDS_MAX);
+        if filter.must_not.iter().any(is_short) {
+            rest.to_mut().must_not.retain(|condition| match condition {
+                Condition::HasId(ids) if plan.excluded.len() + ids.len() <= EXCLUDED_IDS_MAX => {
+                    plan.excluded.extend(ids.iter().cloned());
+                    false
+                }
+                _ => true,
+            });
+        }
         plan.rest = Some(rest).filter(|rest| !rest.is_empty());
         plan
     }
@@ -542,7 +548,7 @@ impl Runs {
 
 /// How a search is filtered.
 #[derive(Default)]
-pub(super) struct SearchPlan {
+pub(super) struct SearchPlan<'f> {
     /// Points that have changed since are looked at again.
     pub(super) mark: Mark,
     /// When the search began.
@@ -550,7 +556,7 @@ pub(super) struct SearchPlan {
     /// Excluded from the hits; few.
     pub(super) excluded: BTreeSet<PointId>,
     /// The rest of the filter.
-    pub(super) rest: Option<Filter>,
+    pub(super) rest: Option<Cow<'f, Filter>>,
     /// The slots that pass `rest`. With a `lazy` filter, they are those that may pass it.
     matching: Option<Arc<Bitmap>>,
     lazy: Option<LazyFilter>,
