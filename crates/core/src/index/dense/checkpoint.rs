@@ -25,7 +25,7 @@ use quiver_paging::slots::{Bitmap, Pin, Slots};
 
 use super::hnsw::Trace;
 use super::ivf::is_inverted_file;
-use super::saved_relinks;
+use super::saved_relinks::{self, RELINKS, SUSPECTS};
 use super::vector_index::{DenseIndex, VectorIndex};
 use super::work::let_others_act;
 use crate::index::graph::{Entry, Graph};
@@ -50,7 +50,9 @@ impl<R: Rows> VectorIndex<R> {
         let Trace { entry, linked, .. } = &trace;
         let mut waiting = Bitmap::new(linked.bound());
         self.note_relinks(linked, &mut waiting);
-        let more = encode_entry(*entry) | if waiting.count() == 0 && !self.audit.is_due() { IS_SOUND } else { 0 };
+        let mut suspects = Bitmap::new(linked.bound());
+        self.audit.pending().into_iter().filter(|slot| linked.contains(*slot)).for_each(|slot| _ = suspects.set(slot));
+        let more = encode_entry(*entry) | if waiting.count() == 0 { IS_SOUND } else { 0 };
         let mut out = Output::create(path, &Header { bound: linked.bound(), more, ..header })?;
         out.bitmap(linked)?;
         let mut cells = Vec::new();
@@ -73,7 +75,8 @@ impl<R: Rows> VectorIndex<R> {
         out.finish()?;
         // A sweep may have repaired more rows before they were written.
         self.note_relinks(linked, &mut waiting);
-        saved_relinks::write(path, &waiting, stamp)
+        saved_relinks::write(path, RELINKS, &waiting, stamp)?;
+        saved_relinks::write(path, SUSPECTS, &suspects, stamp)
     }
 
     /// Adds those of `linked` to `waiting` that are to be linked once more.
@@ -97,7 +100,8 @@ impl<R: Rows> VectorIndex<R> {
         let header = input.header(FileTag(R::FILE as u8), encode_params(&self.params), stamp)?;
         let Some(graph) = self.graph() else { return input.check_len(HEADER_BYTES + CRC_BYTES) };
         read_levels(&mut input, graph, &header, self)?;
-        let waiting = saved_relinks::read(path, stamp);
+        self.audit.suspect(&Vec::from_iter(saved_relinks::read(path, SUSPECTS, stamp).iter()));
+        let waiting = saved_relinks::read(path, RELINKS, stamp);
         self.work.lock().to_relink.extend(waiting.iter());
         Ok(())
     }
@@ -316,7 +320,8 @@ mod tests {
         let pin = fixture.slots.pin();
         fixture.slots.write_checkpoint(&pin, &slots, stamp).unwrap();
         fixture.index.write_checkpoint(&pin, &graph, stamp).unwrap();
-        let count = 2 + usize::from(!fixture.index.work.lock().to_relink.is_empty());
+        let waits = [!fixture.index.work.lock().to_relink.is_empty(), fixture.index.audit.is_due()];
+        let count = 2 + waits.map(usize::from).iter().sum::<usize>();
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), count, "nothing unfinished is left");
         (folder, slots, graph)
     }

@@ -3,7 +3,8 @@
 //! A removed slot stays in the graph, where walks pass through it but never return it, until there are enough removed
 //! ones for a sweep. The sweep replaces links to removed slots by links to the live slots behind them (through any
 //! number of removed ones), as far as the heuristic chooses them (consolidation as in FreshDiskANN, arXiv 2105.09613,
-//! with HNSW's selection). A slot that has lost many of its links is also linked once more.
+//! with HNSW's selection). A slot is also linked once more if it has lost many of its links, or one of its nearest neighbors whose
+//! successors do not link to it.
 //!
 //! Why no link is left: the slots of a sweep were dead before it began, links are only written to slots that were seen
 //! live under the row's lock, and the sweep takes the lock of every row that may have such a link. Slots that are linked
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quiver_model::Slot;
 use quiver_paging::slots::{Bitmap, Pin};
 
+use super::hnsw::nearest_links;
 use super::vector_index::VectorIndex;
 use super::work::{Stage, WorkQueue, let_others_act};
 use crate::index::graph::Graph;
@@ -153,6 +155,8 @@ impl<R: Rows> VectorIndex<R> {
             .inspect(|_| count += 1)
             .filter(|slot| sweep.has(*slot))
             .for_each(|slot| lost.push(slot));
+        let has_lost_nearest =
+            level == 0 && nearest_links(graph, owner).any(|slot| sweep.has(slot) && self.heir(graph, slot).is_none());
         let substitutes = self.substitutes(graph, pin, scratch, (owner, level), &lost);
         if !lost.is_empty() {
             if Stop::of_thread().is_raised() {
@@ -174,7 +178,9 @@ impl<R: Rows> VectorIndex<R> {
         if substitutes.lost_count > 0 && self.live.contains(owner) && self.encoded.contains(owner) {
             // The neighbor that is gone may have been an outpost.
             graph.outposts.offer(self, pin, owner);
-            if level == 0 && substitutes.lost_count * RELINK_ONE_IN > count {
+            let is_forgotten =
+                || has_lost_nearest && !nearest_links(graph, owner).all(|slot| graph.links_to(slot, owner));
+            if level == 0 && (substitutes.lost_count * RELINK_ONE_IN > count || is_forgotten()) {
                 self.work.lock().to_relink.push_back(owner);
             }
         }

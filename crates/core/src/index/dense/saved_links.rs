@@ -28,7 +28,7 @@ impl SavedLinks {
         }
         let header = input.header(FileTag::GRAPH, encode_params(params), stamp)?;
         let (linked, degree) = (input.bitmap(header.bound, "linked")?, 2 * params.m);
-        if !is_adoptable(saved_relinks::read(path, stamp).count(), linked.count()) {
+        if !is_adoptable(saved_relinks::read(path, saved_relinks::RELINKS, stamp).count(), linked.count()) {
             return Err(input.foreign("index"));
         }
         let mut cells = vec![0; header.bound * degree];

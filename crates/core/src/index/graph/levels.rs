@@ -295,6 +295,16 @@ impl RowEdit<'_> {
         }
     }
 
+    /// Swaps the link to `target`, if there is one besides that of the cycle, with the one at this position among those.
+    pub(in crate::index) fn move_to(&self, target: Slot, position: usize) {
+        let (to, cell) = (self.first + position, target.0 + 1);
+        if let Some(from) = (self.first..self.len).find(|at| self.row.get(*at) == cell).filter(|_| to < self.len) {
+            let displaced = self.row.get(to);
+            self.row.set(to, cell);
+            self.row.set(from, displaced);
+        }
+    }
+
     /// Replaces the neighbors by as many of `targets` as fit beside the next slot in the cycle. Retained neighbors stay in their cells; new
     /// ones must be live.
     pub(in crate::index) fn replace(&self, targets: &[Slot]) {

@@ -90,6 +90,7 @@ impl DenseIndex {
     pub(in crate::index) fn copy_graph(&self, other: &DenseIndex) {
         let (Some(graph), Some(source), pin) = (self.graph(), other.graph(), self.slots.pin()) else { return };
         let mut trace = other.trace_cycle(source, &pin);
+        let suspects = other.audit.pending();
         // The other index holds its removed slots only until a sweep ends, and no links to them are left then.
         let work = other.work.lock();
         trace
@@ -101,7 +102,7 @@ impl DenseIndex {
         self.claim_linked(&trace.linked);
         self.work.lock().to_relink.clone_from(&work.to_relink);
         drop(work);
-        self.audit.copy_from(&other.audit);
+        self.audit.suspect(&suspects);
         let mut cells = Vec::new();
         for slot in trace.linked.iter() {
             graph.grow_to(slot);

@@ -1,31 +1,34 @@
-//! Searches for points of a graph by their own vectors, and links those that are missed.
+//! Searches for points of a graph by their own vectors, and repairs those that are missed or whose links are outdated.
 //!
 //! A group of [hubs](super::hubs) that comes late draws the searches for older points to itself, and has no links to them. An *audit* begins
-//! with the points that are suspected of that, and spreads along the links. Each repair pays for more searches. So an audit costs little if
-//! nothing is hidden, and covers the whole region if much is. It is index work, and the index is not complete before it has ended.
+//! with the points that are suspected of that, and spreads from each one that was missed. So it costs little if nothing is hidden, and covers
+//! the whole region if much is. It is index work, and the index is not complete before it has ended.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quiver_model::Slot;
-use quiver_paging::slots::Pin;
+use quiver_paging::slots::{Pin, slots_of_word};
 
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::Graph;
+use crate::index::quantization::CodeBuffer;
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
 use crate::index::vectors::{QueryBuffer, Rows};
 
 /// One unit of work searches for so many slots.
-const STEP_LEN: usize = 4;
-/// A repair pays for so many searches, so an audit goes on while more than one point in this many is missed.
-const SEARCHES_PER_REPAIR: usize = 256;
-/// An audit ends after so many searches without a repair, so it does not go far beyond the region in which points were hidden.
-const SEARCHES_AHEAD_MAX: usize = 2_048;
+const STEP_LEN: usize = 2;
+/// An audit spreads from a repair to all neighbors, and to so many neighbors of each of them.
+const SECOND_LINKS: usize = 8;
+/// The links of a slot are outdated if so many slots are nearer than all of them.
+const UNKNOWN_NEIGHBORS: usize = 4;
+/// Outdated links alone do not justify linking a whole graph again. For each missed slot, an audit spreads from so many slots that have such links.
+const OUTDATED_PER_MISS: usize = 64;
 const SUSPECTS_MAX: usize = 1 << 16;
 
-/// The searches that are planned for a graph. Lock order: `round`, then `suspects`.
+/// The searches that are planned for a graph. Lock order: `round`, then the index's work queue, then `suspects`.
 #[derive(Debug, Default)]
 pub(in crate::index::dense) struct Audit {
     round: Mutex<Round>,
@@ -36,12 +39,12 @@ pub(in crate::index::dense) struct Audit {
 }
 
 /// A breadth-first search from some suspects, which takes each slot at most once.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Round {
     /// The slots may have been removed or reused since they were queued.
     queue: VecDeque<Slot>,
     seen: HashSet<Slot>,
-    /// The number of searches that have been paid for.
+    /// From so many more slots with outdated links the round may spread.
     credit: usize,
 }
 
@@ -51,69 +54,66 @@ impl Audit {
     }
 
     /// Plans to search for these slots.
-    pub(super) fn suspect(&self, slots: &[Slot]) {
+    pub(in crate::index::dense) fn suspect(&self, slots: &[Slot]) {
         let mut suspects = self.suspects.lock();
         suspects.extend(slots);
         // Audits have to wait while other slots are linked. This bounds their memory, and a round spreads from the rest.
-        if suspects.len() > SUSPECTS_MAX {
+        while suspects.len() > SUSPECTS_MAX {
             *suspects = suspects.iter().copied().step_by(2).collect();
         }
         self.is_due.fetch_or(!slots.is_empty(), Ordering::SeqCst);
     }
 
-    /// Continues the audit of a graph that was copied.
-    pub(super) fn copy_from(&self, other: &Audit) {
-        let (round, suspects) = (other.round.lock(), other.suspects.lock());
-        (*self.round.lock(), *self.suspects.lock()) = (round.clone(), suspects.clone());
-        self.is_due.store(other.is_due(), Ordering::SeqCst);
+    /// Returns the slots from which a copy of the graph has to continue.
+    pub(in crate::index::dense) fn pending(&self) -> Vec<Slot> {
+        let round = self.round.lock();
+        round.queue.iter().chain(&*self.suspects.lock()).copied().collect()
     }
 }
 
 impl Round {
-    fn new(suspects: Vec<Slot>) -> Round {
-        let mut seen = HashSet::new();
-        let queue: VecDeque<Slot> = suspects.into_iter().filter(|slot| seen.insert(*slot)).collect();
-        Round { credit: queue.len(), queue, seen }
-    }
-
-    fn has_ended(&self) -> bool {
-        self.credit == 0 || self.queue.is_empty()
-    }
-
-    fn next(&mut self) -> Option<Slot> {
-        self.credit = self.credit.checked_sub(1)?;
-        self.queue.pop_front()
-    }
-
-    fn note_repair(&mut self) {
-        self.credit = self.credit.max((self.credit + SEARCHES_PER_REPAIR).min(SEARCHES_AHEAD_MAX));
-    }
-
-    fn spread_to(&mut self, neighbors: impl Iterator<Item = Slot>) {
-        self.queue.extend(neighbors.filter(|slot| self.seen.insert(*slot)));
+    fn extend(&mut self, slots: impl IntoIterator<Item = Slot>) {
+        self.queue.extend(slots.into_iter().filter(|slot| self.seen.insert(*slot)));
     }
 }
 
 impl<R: Rows> VectorIndex<R> {
+    /// Plans an audit of an even sample, for a graph about which nothing is known.
+    pub(super) fn audit_sample(&self) {
+        const SIZE_MIN: usize = 1_024;
+        const ONE_IN_MAX: usize = 64;
+        let live = self.live.words(self.slots.bound()).flat_map(|(i, word)| slots_of_word(i, word));
+        self.audit.suspect(&Vec::from_iter(live.step_by((self.live.count() / SIZE_MIN).clamp(1, ONE_IN_MAX))));
+    }
+
     /// Does one step of the audit, and returns whether there was one to do. Only one thread does that at a time.
     pub(in crate::index::dense) fn audit_some(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch) -> bool {
         let Some(mut round) = self.audit.round.try_lock() else { return false };
-        if round.has_ended() {
-            *round = Round::new(std::mem::take(&mut self.audit.suspects.lock()));
+        if round.queue.is_empty() {
+            round.extend(std::mem::take(&mut *self.audit.suspects.lock()));
         }
         for _ in 0..STEP_LEN {
-            let Some(slot) = round.next().filter(|slot| self.is_searchable(*slot)) else { continue };
-            if self.is_missed(graph, pin, scratch, (slot, slot), 1) {
-                if self.link_from_pool(graph, pin, scratch, slot) {
-                    round.note_repair();
-                } else {
-                    // This pays for nothing. Otherwise every audit would pass through the whole of a graph whose rows are too short.
-                    self.relink(graph, pin, scratch, slot);
-                }
+            let Some(slot) = round.queue.pop_front().filter(|slot| self.is_searchable(*slot)) else { continue };
+            // A repair may replace some of them by hubs.
+            let neighbors: Vec<Slot> = graph.neighbors(slot, 0).collect();
+            // It stays empty if the vector cannot be read.
+            scratch.pool.start(1);
+            let is_missed = self.is_missed(graph, pin, scratch, (slot, slot), 1);
+            let is_outdated = self.is_outdated(graph, pin, scratch, slot);
+            if is_outdated {
+                self.relink(graph, pin, scratch, slot);
             }
-            round.spread_to(graph.neighbors(slot, 0));
+            // In a graph whose rows are too short, other repairs only displace each other, and every audit would pass through all of it.
+            if is_missed && (self.link_from_pool(graph, pin, scratch, slot) || is_outdated) {
+                round.credit += OUTDATED_PER_MISS;
+                round.extend(neighbors.iter().copied());
+                round.extend(neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(SECOND_LINKS)));
+            } else if is_outdated && round.credit > 0 {
+                round.credit -= 1;
+                round.extend(neighbors);
+            }
         }
-        if round.has_ended() {
+        if round.queue.is_empty() {
             *round = Round::default();
             let suspects = self.audit.suspects.lock();
             self.audit.is_due.store(!suspects.is_empty(), Ordering::SeqCst);
@@ -121,20 +121,39 @@ impl<R: Rows> VectorIndex<R> {
         true
     }
 
-    /// Adds a link to `slot` to the row of the nearest candidate that has room, and returns whether one has. Pruning a row could hide
-    /// another point.
-    fn link_from_pool(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
-        // The distances of the walk may be too coarse to tell which candidates other searches would find too.
+    /// Returns whether several slots are nearer to `slot` than all of its neighbors. Searches may still find it, but only until they begin
+    /// elsewhere or a link is lost. This continues the walk in the pool, and leaves its candidates there.
+    fn is_outdated(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
+        let (query, stop, mut buffer) = (self.rows.slot_query(pin, slot), Stop::of_thread(), CodeBuffer::default());
+        let coarse = self.rows.coarse_slot_query(pin, slot, &mut buffer).unwrap_or(query);
+        let walk = Walk { index: self, graph, pin, query: coarse, linked: None, stop: &stop };
+        _ = walk.walk_level(scratch, 0, |other| self.live.contains(other), &mut Cost::default());
+        // The distances of the walk may be too coarse.
         let Scratch { pool, fresh, distances, .. } = scratch;
         fresh.clear();
-        fresh.extend(pool.sorted().iter().map(|of| of.slot()));
-        self.score(pin, self.rows.slot_query(pin, slot), fresh, distances);
+        fresh.extend(
+            pool.sorted().iter().map(|of| of.slot()).filter(|other| *other != slot && self.live.contains(*other)),
+        );
+        self.score(pin, query, fresh, distances);
         pool.replace(fresh, distances);
-        let mut owners = pool.sorted().iter().map(|of| of.slot());
-        owners.any(|owner| {
-            let row = graph.edit(owner, 0, &self.live);
-            owner != slot && self.live.contains(owner) && row.push(slot)
-        })
+        fresh.clear();
+        fresh.extend(graph.neighbors(slot, 0));
+        self.score(pin, query, fresh, distances);
+        let unknown = pool.sorted().get(UNKNOWN_NEIGHBORS - 1);
+        unknown.is_some_and(|unknown| distances.iter().all(|known| unknown.distance() < *known))
+    }
+
+    /// Links `slot` with the nearest candidate that has room, and returns whether one has. Pruning a row could hide another point.
+    fn link_from_pool(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
+        let owner = scratch.pool.sorted().iter().map(|of| of.slot()).find(|owner| {
+            let row = graph.edit(*owner, 0, &self.live);
+            *owner != slot && self.live.contains(*owner) && row.push(slot)
+        });
+        let Some(owner) = owner else { return false };
+        // Moves find the new link by this one, and the pruning of that row keeps it.
+        self.link_back(graph, pin, scratch, (slot, 0), owner);
+        graph.edit(slot, 0, &self.live).move_to(owner, 0);
+        true
     }
 
     pub(super) fn is_searchable(&self, slot: Slot) -> bool {
@@ -150,8 +169,8 @@ impl<R: Rows> VectorIndex<R> {
         (query, target): (Slot, Slot),
         limit: usize,
     ) -> bool {
-        let is_too_coarse =
-            self.rows.dense().and_then(|rows| rows.codes()).is_some_and(|codes| codes.is_too_coarse(query));
+        let codes = self.rows.dense().and_then(|rows| rows.codes());
+        let is_too_coarse = codes.is_some_and(|codes| codes.is_too_coarse(query));
         // Such a slot is compared by its vector when it is linked, but a search begins with the codes all the same.
         let Ok(vector) = is_too_coarse.then(|| self.rows.read(pin, query)).transpose() else { return false };
         let (stop, mut numbers, mut buffer) =
@@ -163,7 +182,12 @@ impl<R: Rows> VectorIndex<R> {
             }
         };
         let walk = Walk { index: self, graph, pin, query: code, linked: None, stop: &stop };
-        let is_missed = self.walk_misses(&walk, scratch, (query, target), limit);
+        let mut is_missed = self.walk_misses(&walk, scratch, (query, target), limit);
+        // A search gives up codes that turn out to be too imprecise.
+        if !is_missed && (is_too_coarse || codes.is_some_and(|codes| codes.coarse_row(pin, query).is_none())) {
+            let exact = Walk { query: self.rows.slot_query(pin, query), ..walk };
+            is_missed = self.walk_misses(&exact, scratch, (query, target), limit);
+        }
         scratch.code = buffer;
         is_missed
     }
@@ -178,8 +202,8 @@ impl<R: Rows> VectorIndex<R> {
         limit: usize,
     ) -> bool {
         let (mut cost, hit_count) = (Cost::default(), Ring::of(1).end());
-        let Some(start) = walk.descend(scratch, 0, &mut cost) else { return false };
         let (ef, distance) = ((self.params.ef_construction / 2).max(hit_count), walk.distance(target));
+        let Some(start) = walk.descend(scratch, 0, &mut cost) else { return false };
         scratch.visited.clear();
         scratch.visited.insert(start.slot());
         scratch.pool.start(ef);

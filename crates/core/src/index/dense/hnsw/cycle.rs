@@ -183,7 +183,7 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     fn plan_relinks(&self, graph: &Graph, work: &mut WorkQueue, links_max: u8) {
-        self.audit.suspect(&self.sample());
+        self.audit_sample();
         let (live, mut counts) = (work.linked_where(|slot| self.live.contains(slot)), vec![0_u8; work.bound()]);
         for neighbor in live.iter().flat_map(|slot| graph.neighbors(slot, 0)) {
             counts.get_mut(neighbor.index()).into_iter().for_each(|count| *count = count.saturating_add(1));

@@ -6,6 +6,7 @@
 use quiver_model::Slot;
 use quiver_paging::slots::{Pin, slots_of_word};
 
+use super::select::NEAREST_LINKS;
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::dense::work::let_others_act;
@@ -100,8 +101,11 @@ impl<R: Rows> VectorIndex<R> {
         let_others_act();
         let chosen = std::mem::take(&mut scratch.chosen);
         for (level, neighbors) in chosen.iter().enumerate().take(level_count) {
-            for neighbor in neighbors {
+            for (rank, neighbor) in neighbors.iter().enumerate() {
                 self.link_back(graph, pin, scratch, (slot, level), *neighbor);
+                if rank < NEAREST_LINKS {
+                    graph.edit(slot, level, &self.live).move_to(*neighbor, rank);
+                }
                 self.link_back(graph, pin, scratch, (*neighbor, level), slot);
             }
         }

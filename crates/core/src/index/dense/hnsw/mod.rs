@@ -25,6 +25,7 @@ pub(super) use audit::Audit;
 pub(super) use bulk::{Batch, Progress};
 pub(super) use cycle::Trace;
 pub(super) use filtered_walk::{Ended, Members, RARE};
+pub(super) use select::nearest_links;
 pub(super) use walk::Walk;
 
 #[cfg(test)]

@@ -45,6 +45,9 @@ impl<R: Rows> VectorIndex<R> {
             self.write_links(graph, pin, scratch, (to, 1), Some(&[]));
         }
         let_others_act();
+        if self.audit.is_due() {
+            self.audit.suspect(&[to]);
+        }
         self.finish_link_after(to, &[from]);
         self.work.lock().moves.insert(from, to);
     }

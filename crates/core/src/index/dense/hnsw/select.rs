@@ -23,9 +23,9 @@ const UNCHECKED_DISTANCES_MAX: usize = 8_192;
 const HUB_ONE_IN: usize = 16;
 /// A candidate is close to a hub if the [separation](VectorIndex::separation) between the hub and the owner of the row is this many times theirs.
 const HUB_RATIO: f32 = 1.25;
-/// A slot depends on the first links of its row. These are the next slot in the cycle and its two nearest neighbors when it was linked,
-/// because links stay in their cells.
-const FIRST_LINKS: usize = 3;
+/// A slot depends on the first links of its row. These are the next slot in the cycle and so many of its nearest neighbors when it was last
+/// linked, because links stay in their cells.
+pub(super) const NEAREST_LINKS: usize = 2;
 
 impl<R: Rows> VectorIndex<R> {
     /// Adds some of the sorted candidates to the neighbors of `slot` in `chosen`, until there are `count`.
@@ -183,6 +183,11 @@ impl<R: Rows> VectorIndex<R> {
     }
 }
 
+/// Returns the neighbors on which a slot depends, without the next one in the cycle.
+pub(in crate::index::dense) fn nearest_links(graph: &Graph, slot: Slot) -> impl Iterator<Item = Slot> {
+    graph.neighbors(slot, 0).skip(1).take(NEAREST_LINKS)
+}
+
 /// Takes up to half of the sorted candidates of a full row out: those that depend on its owner, and that the heuristic is likely to drop.
 /// These are in the farther half, or are copies of the nearest one. The rows of copies change too often for their first links to matter.
 fn take_dependents(graph: &Graph, owner: Slot, candidates: &mut Vec<Candidate>) -> Vec<Slot> {
@@ -193,7 +198,7 @@ fn take_dependents(graph: &Graph, owner: Slot, candidates: &mut Vec<Candidate>) 
         if of.distance() == first.distance() && second.distance() == first.distance() {
             return graph.links_to(of.slot(), owner);
         }
-        at > half && graph.neighbors(of.slot(), 0).take(FIRST_LINKS).any(|link| link == owner)
+        at > half && graph.neighbors(of.slot(), 0).take(1 + NEAREST_LINKS).any(|link| link == owner)
     };
     candidates.extract_if(.., is_taken).take(half).map(Candidate::slot).collect()
 }

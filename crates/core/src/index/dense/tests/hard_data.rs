@@ -334,6 +334,12 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
         let lost = lost_count(&mut fixture, &sample, None);
         assert!(lost <= 2, "{lost} of {hidden} points are still hidden");
         assert_eq!(restarted(&fixture, &vectors).index.waiting_len(), 0);
+
+        // The repairs must not depend on single hubs.
+        (9_000..9_800).step_by(2).for_each(|slot| fixture.remove(Slot(slot)));
+        fixture.settle();
+        let lost = lost_count(&mut fixture, &sample, None);
+        assert!(lost <= 2, "{lost} points are hidden after half of the hubs have left");
     }
 }
 
