@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use quiver_model::Slot;
 use quiver_paging::slots::{Pin, slots_of_word};
 
+use super::select::{NEAREST_LINKS, nearest_links};
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::Graph;
@@ -22,8 +23,8 @@ use crate::index::vectors::{QueryBuffer, Rows};
 const STEP_LEN: usize = 2;
 /// An audit spreads from a repair to all neighbors, and to so many neighbors of each of them.
 const SECOND_LINKS: usize = 8;
-/// The links of a slot are outdated if so many slots are nearer than all of them.
-const UNKNOWN_NEIGHBORS: usize = 4;
+/// The links of a slot are outdated if one in this many of `ef_construct` candidates are nearer than the neighbors on which it depends.
+const OUTDATED_ONE_IN: usize = 6;
 /// Outdated links alone do not justify linking a whole graph again. For each missed slot, an audit spreads from so many slots that have such links.
 const OUTDATED_PER_MISS: usize = 64;
 const SUSPECTS_MAX: usize = 1 << 16;
@@ -121,7 +122,7 @@ impl<R: Rows> VectorIndex<R> {
         true
     }
 
-    /// Returns whether several slots are nearer to `slot` than all of its neighbors. Searches may still find it, but only until they begin
+    /// Returns whether many slots are nearer to `slot` than the neighbors on which it depends. Searches may still find it, but only until they begin
     /// elsewhere or a link is lost. This continues the walk in the pool, and leaves its candidates there.
     fn is_outdated(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
         let (query, stop, mut buffer) = (self.rows.slot_query(pin, slot), Stop::of_thread(), CodeBuffer::default());
@@ -137,10 +138,10 @@ impl<R: Rows> VectorIndex<R> {
         self.score(pin, query, fresh, distances);
         pool.replace(fresh, distances);
         fresh.clear();
-        fresh.extend(graph.neighbors(slot, 0));
+        fresh.extend(nearest_links(graph, slot));
         self.score(pin, query, fresh, distances);
-        let unknown = pool.sorted().get(UNKNOWN_NEIGHBORS - 1);
-        unknown.is_some_and(|unknown| distances.iter().all(|known| unknown.distance() < *known))
+        let rank = (self.params.ef_construction / OUTDATED_ONE_IN).max(NEAREST_LINKS);
+        pool.sorted().get(rank).is_some_and(|nearer| distances.iter().all(|known| nearer.distance() < *known))
     }
 
     /// Links `slot` with the nearest candidate that has room, and returns whether one has. Pruning a row could hide another point.
