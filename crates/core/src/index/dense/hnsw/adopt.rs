@@ -76,6 +76,8 @@ impl DenseIndex {
         for slot in taken.iter().filter(|slot| graph.level(*slot) > 0 && self.live.contains(*slot)) {
             self.write_links(graph, &pin, scratch, (slot, 1), Some(&[]));
         }
+        // The graph may have been copied during an audit.
+        self.audit_sample();
         rows.len()
     }
 

@@ -1,10 +1,10 @@
 //! Searches for points of a graph by their own vectors, and repairs those that are missed or whose links are outdated.
 //!
 //! A group of [hubs](super::hubs) that comes late draws the searches for older points to itself, and has no links to them. An *audit* begins
-//! with the points that are suspected of that, and spreads from each one that was missed. So it costs little if nothing is hidden, and covers
-//! the whole region if much is. It is index work, and the index is not complete before it has ended.
+//! with the points that are suspected of that, and spreads from those that are missed, above all to others with outdated links. So it costs little if
+//! nothing is hidden, and covers the whole region if much is. The index is not complete before it has ended.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -21,20 +21,23 @@ use crate::index::vectors::{QueryBuffer, Rows};
 
 /// One unit of work searches for so many slots.
 const STEP_LEN: usize = 2;
-/// An audit spreads from a repair to all neighbors, and to so many neighbors of each of them.
-const SECOND_LINKS: usize = 8;
 /// The links of a slot are outdated if one in this many of `ef_construct` candidates are nearer than the neighbors on which it depends.
-const OUTDATED_ONE_IN: usize = 6;
+const OUTDATED_ONE_IN: usize = 4;
 /// Outdated links alone do not justify linking a whole graph again. For each missed slot, an audit spreads from so many slots that have such links.
 const OUTDATED_PER_MISS: usize = 64;
-const SUSPECTS_MAX: usize = 1 << 16;
+/// An audit spreads from any missed slot to its neighbors, and to so many neighbors of each of them.
+const SECOND_LINKS: usize = 4;
+/// On hard data, every change causes new misses by chance. So each suspect pays for only so many of these searches, and an index saves up
+/// for at most so many per point.
+const SEARCHES_PER_SUSPECT: usize = 128;
+const SAVINGS_PER_POINT: usize = 2;
 
 /// The searches that are planned for a graph. Lock order: `round`, then the index's work queue, then `suspects`.
 #[derive(Debug, Default)]
 pub(in crate::index::dense) struct Audit {
     round: Mutex<Round>,
     /// These wait for the next round, because the current one may already have passed their region.
-    suspects: Mutex<Vec<Slot>>,
+    suspects: Mutex<BTreeSet<Slot>>,
     /// Whether there is a round or a suspect. It changes under the lock of `suspects`.
     is_due: AtomicBool,
 }
@@ -47,6 +50,8 @@ struct Round {
     seen: HashSet<Slot>,
     /// From so many more slots with outdated links the round may spread.
     credit: usize,
+    /// The number of searches around missed slots that have been paid for. The next round inherits them.
+    savings: usize,
 }
 
 impl Audit {
@@ -58,10 +63,6 @@ impl Audit {
     pub(in crate::index::dense) fn suspect(&self, slots: &[Slot]) {
         let mut suspects = self.suspects.lock();
         suspects.extend(slots);
-        // Audits have to wait while other slots are linked. This bounds their memory, and a round spreads from the rest.
-        while suspects.len() > SUSPECTS_MAX {
-            *suspects = suspects.iter().copied().step_by(2).collect();
-        }
         self.is_due.fetch_or(!slots.is_empty(), Ordering::SeqCst);
     }
 
@@ -73,8 +74,11 @@ impl Audit {
 }
 
 impl Round {
-    fn extend(&mut self, slots: impl IntoIterator<Item = Slot>) {
+    /// Returns how many of the slots are new.
+    fn extend(&mut self, slots: impl IntoIterator<Item = Slot>) -> usize {
+        let len = self.queue.len();
         self.queue.extend(slots.into_iter().filter(|slot| self.seen.insert(*slot)));
+        self.queue.len() - len
     }
 }
 
@@ -91,7 +95,8 @@ impl<R: Rows> VectorIndex<R> {
     pub(in crate::index::dense) fn audit_some(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch) -> bool {
         let Some(mut round) = self.audit.round.try_lock() else { return false };
         if round.queue.is_empty() {
-            round.extend(std::mem::take(&mut *self.audit.suspects.lock()));
+            let paid = round.extend(std::mem::take(&mut *self.audit.suspects.lock())) * SEARCHES_PER_SUSPECT;
+            round.savings = (round.savings + paid).min(SAVINGS_PER_POINT * self.live.count());
         }
         for _ in 0..STEP_LEN {
             let Some(slot) = round.queue.pop_front().filter(|slot| self.is_searchable(*slot)) else { continue };
@@ -100,22 +105,27 @@ impl<R: Rows> VectorIndex<R> {
             // It stays empty if the vector cannot be read.
             scratch.pool.start(1);
             let is_missed = self.is_missed(graph, pin, scratch, (slot, slot), 1);
+            // Only a link from a slot that this walk has reached is sure to repair it.
+            let reached = is_missed.then(|| self.rescore_pool(pin, scratch, slot));
             let is_outdated = self.is_outdated(graph, pin, scratch, slot);
             if is_outdated {
                 self.relink(graph, pin, scratch, slot);
+                round.credit += usize::from(is_missed) * OUTDATED_PER_MISS;
             }
-            // In a graph whose rows are too short, other repairs only displace each other, and every audit would pass through all of it.
-            if is_missed && (self.link_from_pool(graph, pin, scratch, slot) || is_outdated) {
-                round.credit += OUTDATED_PER_MISS;
-                round.extend(neighbors.iter().copied());
-                round.extend(neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(SECOND_LINKS)));
-            } else if is_outdated && round.credit > 0 {
+            reached.iter().for_each(|reached| self.link_from_one(graph, pin, scratch, reached, slot));
+            // This needs no savings, because the same links are outdated only once.
+            if is_outdated && round.credit > 0 {
                 round.credit -= 1;
-                round.extend(neighbors);
+                round.extend(neighbors.iter().copied());
+            }
+            if is_missed && round.savings > 0 {
+                let second = neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(SECOND_LINKS));
+                let count = round.extend(neighbors.iter().copied().chain(second));
+                round.savings = round.savings.saturating_sub(count);
             }
         }
         if round.queue.is_empty() {
-            *round = Round::default();
+            *round = Round { savings: round.savings, ..Round::default() };
             let suspects = self.audit.suspects.lock();
             self.audit.is_due.store(!suspects.is_empty(), Ordering::SeqCst);
         }
@@ -123,38 +133,42 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     /// Returns whether many slots are nearer to `slot` than the neighbors on which it depends. Searches may still find it, but only until they begin
-    /// elsewhere or a link is lost. This continues the walk in the pool, and leaves its candidates there.
+    /// elsewhere or a link is lost. This continues the walk in the pool.
     fn is_outdated(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
         let (query, stop, mut buffer) = (self.rows.slot_query(pin, slot), Stop::of_thread(), CodeBuffer::default());
         let coarse = self.rows.coarse_slot_query(pin, slot, &mut buffer).unwrap_or(query);
         let walk = Walk { index: self, graph, pin, query: coarse, linked: None, stop: &stop };
         _ = walk.walk_level(scratch, 0, |other| self.live.contains(other), &mut Cost::default());
-        // The distances of the walk may be too coarse.
+        let (candidates, mut known) = (self.rescore_pool(pin, scratch, slot), Vec::new());
+        self.score(pin, query, &Vec::from_iter(nearest_links(graph, slot)), &mut known);
+        let rank = (self.params.ef_construction / OUTDATED_ONE_IN).max(NEAREST_LINKS);
+        candidates.get(rank).is_some_and(|nearer| known.iter().all(|known| nearer.distance() < *known))
+    }
+
+    /// Returns the other live candidates of the pool, sorted by the distances by which links are chosen. Those of a walk may be coarser.
+    fn rescore_pool(&self, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> Vec<Candidate> {
         let Scratch { pool, fresh, distances, .. } = scratch;
         fresh.clear();
         fresh.extend(
             pool.sorted().iter().map(|of| of.slot()).filter(|other| *other != slot && self.live.contains(*other)),
         );
-        self.score(pin, query, fresh, distances);
-        pool.replace(fresh, distances);
-        fresh.clear();
-        fresh.extend(nearest_links(graph, slot));
-        self.score(pin, query, fresh, distances);
-        let rank = (self.params.ef_construction / OUTDATED_ONE_IN).max(NEAREST_LINKS);
-        pool.sorted().get(rank).is_some_and(|nearer| distances.iter().all(|known| nearer.distance() < *known))
+        self.score(pin, self.rows.slot_query(pin, slot), fresh, distances);
+        let mut candidates: Vec<Candidate> =
+            fresh.iter().zip(&*distances).map(|(other, d)| Candidate::new(*d, *other, true)).collect();
+        candidates.sort_unstable();
+        candidates
     }
 
-    /// Links `slot` with the nearest candidate that has room, and returns whether one has. Pruning a row could hide another point.
-    fn link_from_pool(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
-        let owner = scratch.pool.sorted().iter().map(|of| of.slot()).find(|owner| {
+    /// Links `slot` with the first of `owners` that has room. Pruning a row could hide another point.
+    fn link_from_one(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, owners: &[Candidate], slot: Slot) {
+        let owner = owners.iter().map(|of| of.slot()).find(|owner| {
             let row = graph.edit(*owner, 0, &self.live);
-            *owner != slot && self.live.contains(*owner) && row.push(slot)
+            self.live.contains(*owner) && row.push(slot)
         });
-        let Some(owner) = owner else { return false };
+        let Some(owner) = owner else { return };
         // Moves find the new link by this one, and the pruning of that row keeps it.
         self.link_back(graph, pin, scratch, (slot, 0), owner);
-        graph.edit(slot, 0, &self.live).move_to(owner, 0);
-        true
+        graph.edit(slot, 0, &self.live).move_to(owner, 1);
     }
 
     pub(super) fn is_searchable(&self, slot: Slot) -> bool {

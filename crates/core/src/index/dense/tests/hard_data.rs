@@ -307,6 +307,17 @@ fn restarted(fixture: &Fixture, vectors: &[Vec<f32>]) -> Fixture {
     loaded
 }
 
+/// Copies the links of level 0 to a new index, as a snapshot does. Each of the `vectors` is in the slot of its position.
+fn adopted(fixture: &Fixture, vectors: &[Vec<f32>]) -> Fixture {
+    let slots = Arc::new(Slots::new());
+    let mut copy = Fixture::over(Arc::clone(&slots), DenseIndex::new(slots, *fixture.index.params(), None));
+    let slots: Vec<Slot> = vectors.iter().map(|vector| copy.put_vector(vector)).collect();
+    let row =
+        |slot: &Slot| fixture.index.neighbors(*slot).map(|other| other.0 + 1).chain(std::iter::repeat(0)).take(32);
+    copy.index.adopt_links(&mut copy.scratch, &slots, &Vec::from_iter(slots.iter().flat_map(row)));
+    copy
+}
+
 /// The hubs are in one of three clusters, and most of them have only other hubs as candidates.
 #[test]
 fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
@@ -325,7 +336,7 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
     let hidden = lost_count(&mut fixture, &sample, None);
     assert!(hidden > 20, "the hubs hide only {hidden} points before the audit");
 
-    for mut fixture in [restarted(&fixture, &vectors), fixture] {
+    for mut fixture in [restarted(&fixture, &vectors), adopted(&fixture, &vectors), fixture] {
         assert_eq!((fixture.index.waiting_len(), fixture.index.indexed_len()), (1, vectors.len() - 1));
         while fixture.index.waiting_len() > 0 {
             fixture.index.work(&mut fixture.scratch, 1);
@@ -341,6 +352,22 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
         let lost = lost_count(&mut fixture, &sample, None);
         assert!(lost <= 2, "{lost} points are hidden after half of the hubs have left");
     }
+}
+
+/// Among random vectors, the narrow search of an audit misses some points.
+#[test]
+fn audits_do_not_repeat_their_repairs() {
+    let mut numbers = Numbers(12);
+    let vectors: Vectors = (0..4_000).map(|_| (0..128).map(|_| numbers.normal()).collect()).collect();
+    let mut fixture = indexed(Euclid, GRAPH, EF / 2, &vectors);
+    let mut audit_all = |_| {
+        fixture.index.audit.suspect(&Vec::from_iter((0..4_000).map(Slot)));
+        fixture.index.work(&mut fixture.scratch, usize::MAX)
+    };
+    (0..3).for_each(|nth| _ = audit_all(nth));
+    fixture.index.audit.suspect(&Vec::from_iter((0..400).map(Slot)));
+    let units = fixture.index.work(&mut fixture.scratch, usize::MAX);
+    assert!((200..600).contains(&units), "{units}");
 }
 
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
