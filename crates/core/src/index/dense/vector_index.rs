@@ -415,7 +415,7 @@ impl<R: Rows> VectorIndex<R> {
                         return done + 1;
                     }
                 }
-                (None, Structure::Graph(graph)) if self.is_auditing() && self.audit_some(graph, &pin, scratch) => {}
+                (None, Structure::Graph(graph)) if self.is_auditing() && self.audit_next(graph, &pin, scratch) => {}
                 (Some(Task::Link(slot)), Structure::Inverted(inverted)) => match self.rows.read(&pin, slot) {
                     Ok(vector) => self.add_to_lists(inverted, &pin, scratch, (slot, R::numbers(&vector))),
                     Err(NotIntact) => self.abandon_link(slot),

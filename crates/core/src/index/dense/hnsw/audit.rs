@@ -19,8 +19,6 @@ use crate::index::quantization::CodeBuffer;
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
 use crate::index::vectors::{QueryBuffer, Rows};
 
-/// One unit of work searches for so many slots.
-const STEP_LEN: usize = 2;
 /// The links of a slot are outdated if one in this many of `ef_construct` candidates are nearer than the neighbors on which it depends.
 const OUTDATED_ONE_IN: usize = 4;
 /// Outdated links alone do not justify linking a whole graph again. For each missed slot, an audit spreads from so many slots that have such links.
@@ -32,26 +30,38 @@ const SECOND_LINKS: usize = 4;
 const SEARCHES_PER_SUSPECT: usize = 128;
 const SAVINGS_PER_POINT: usize = 2;
 
-/// The searches that are planned for a graph. Lock order: `round`, then the index's work queue, then `suspects`.
+/// The searches that are planned for a graph.
 #[derive(Debug, Default)]
 pub(in crate::index::dense) struct Audit {
-    round: Mutex<Round>,
-    /// These wait for the next round, because the current one may already have passed their region.
-    suspects: Mutex<BTreeSet<Slot>>,
-    /// Whether there is a round or a suspect. It changes under the lock of `suspects`.
+    /// It is locked briefly, and no other lock is taken meanwhile.
+    plan: Mutex<Plan>,
+    /// Whether the plan has a slot. It changes under that lock.
     is_due: AtomicBool,
 }
 
-/// A breadth-first search from some suspects, which takes each slot at most once.
+/// The slots may have been removed or reused since they were added.
 #[derive(Debug, Default)]
-struct Round {
-    /// The slots may have been removed or reused since they were queued.
+struct Plan {
+    /// The current round is a breadth-first search from some suspects, which takes each slot at most once.
     queue: VecDeque<Slot>,
     seen: HashSet<Slot>,
+    /// Whether a thread is working on the first slot of the queue.
+    is_running: bool,
+    /// These wait for the next round, because the current one may already have passed their region.
+    suspects: BTreeSet<Slot>,
     /// From so many more slots with outdated links the round may spread.
     credit: usize,
     /// The number of searches around missed slots that have been paid for. The next round inherits them.
     savings: usize,
+}
+
+/// What the search for a slot has shown.
+#[derive(Default)]
+struct Finding {
+    is_missed: bool,
+    is_outdated: bool,
+    /// Its neighbors before the repair, which may have replaced some of them by hubs.
+    neighbors: Vec<Slot>,
 }
 
 impl Audit {
@@ -61,21 +71,54 @@ impl Audit {
 
     /// Plans to search for these slots.
     pub(in crate::index::dense) fn suspect(&self, slots: &[Slot]) {
-        let mut suspects = self.suspects.lock();
-        suspects.extend(slots);
+        let mut plan = self.plan.lock();
+        plan.suspects.extend(slots);
         self.is_due.fetch_or(!slots.is_empty(), Ordering::SeqCst);
     }
 
     /// Returns the slots from which a copy of the graph has to continue.
     pub(in crate::index::dense) fn pending(&self) -> Vec<Slot> {
-        let round = self.round.lock();
-        round.queue.iter().chain(&*self.suspects.lock()).copied().collect()
+        let plan = self.plan.lock();
+        plan.queue.iter().chain(&plan.suspects).copied().collect()
+    }
+
+    /// Returns the next slot, unless another thread is working on one.
+    fn begin_step(&self, point_count: usize) -> Option<Slot> {
+        let mut plan = self.plan.lock();
+        if plan.queue.is_empty() {
+            let suspects = std::mem::take(&mut plan.suspects);
+            let paid = plan.enqueue(suspects) * SEARCHES_PER_SUSPECT;
+            plan.savings = (plan.savings + paid).min(SAVINGS_PER_POINT * point_count);
+        }
+        let slot = *plan.queue.front()?;
+        (!std::mem::replace(&mut plan.is_running, true)).then_some(slot)
+    }
+
+    fn end_step(&self, graph: &Graph, Finding { is_missed, is_outdated, neighbors }: Finding) {
+        let mut plan = self.plan.lock();
+        plan.credit += usize::from(is_missed && is_outdated) * OUTDATED_PER_MISS;
+        // This needs no savings, because the same links are outdated only once.
+        if is_outdated && plan.credit > 0 {
+            plan.credit -= 1;
+            plan.enqueue(neighbors.iter().copied());
+        }
+        if is_missed && plan.savings > 0 {
+            let second = neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(SECOND_LINKS));
+            let count = plan.enqueue(neighbors.iter().copied().chain(second));
+            plan.savings = plan.savings.saturating_sub(count);
+        }
+        plan.queue.pop_front();
+        plan.is_running = false;
+        if plan.queue.is_empty() {
+            (plan.queue, plan.seen, plan.credit) = Default::default();
+            self.is_due.store(!plan.suspects.is_empty(), Ordering::SeqCst);
+        }
     }
 }
 
-impl Round {
-    /// Returns how many of the slots are new.
-    fn extend(&mut self, slots: impl IntoIterator<Item = Slot>) -> usize {
+impl Plan {
+    /// Returns how many of the slots are new in this round.
+    fn enqueue(&mut self, slots: impl IntoIterator<Item = Slot>) -> usize {
         let len = self.queue.len();
         self.queue.extend(slots.into_iter().filter(|slot| self.seen.insert(*slot)));
         self.queue.len() - len
@@ -91,45 +134,27 @@ impl<R: Rows> VectorIndex<R> {
         self.audit.suspect(&Vec::from_iter(live.step_by((self.live.count() / SIZE_MIN).clamp(1, ONE_IN_MAX))));
     }
 
-    /// Does one step of the audit, and returns whether there was one to do. Only one thread does that at a time.
-    pub(in crate::index::dense) fn audit_some(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch) -> bool {
-        let Some(mut round) = self.audit.round.try_lock() else { return false };
-        if round.queue.is_empty() {
-            let paid = round.extend(std::mem::take(&mut *self.audit.suspects.lock())) * SEARCHES_PER_SUSPECT;
-            round.savings = (round.savings + paid).min(SAVINGS_PER_POINT * self.live.count());
-        }
-        for _ in 0..STEP_LEN {
-            let Some(slot) = round.queue.pop_front().filter(|slot| self.is_searchable(*slot)) else { continue };
-            // A repair may replace some of them by hubs.
-            let neighbors: Vec<Slot> = graph.neighbors(slot, 0).collect();
-            // It stays empty if the vector cannot be read.
-            scratch.pool.start(1);
-            let is_missed = self.is_missed(graph, pin, scratch, (slot, slot), 1);
-            // Only a link from a slot that this walk has reached is sure to repair it.
-            let reached = is_missed.then(|| self.rescore_pool(pin, scratch, slot));
-            let is_outdated = self.is_outdated(graph, pin, scratch, slot);
-            if is_outdated {
-                self.relink(graph, pin, scratch, slot);
-                round.credit += usize::from(is_missed) * OUTDATED_PER_MISS;
-            }
-            reached.iter().for_each(|reached| self.link_from_one(graph, pin, scratch, reached, slot));
-            // This needs no savings, because the same links are outdated only once.
-            if is_outdated && round.credit > 0 {
-                round.credit -= 1;
-                round.extend(neighbors.iter().copied());
-            }
-            if is_missed && round.savings > 0 {
-                let second = neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(SECOND_LINKS));
-                let count = round.extend(neighbors.iter().copied().chain(second));
-                round.savings = round.savings.saturating_sub(count);
-            }
-        }
-        if round.queue.is_empty() {
-            *round = Round { savings: round.savings, ..Round::default() };
-            let suspects = self.audit.suspects.lock();
-            self.audit.is_due.store(!suspects.is_empty(), Ordering::SeqCst);
-        }
+    /// Audits one slot, and returns whether there was one. Only one thread does that at a time.
+    pub(in crate::index::dense) fn audit_next(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch) -> bool {
+        let Some(slot) = self.audit.begin_step(self.live.count()) else { return false };
+        let finding = self.is_searchable(slot).then(|| self.search_and_repair(graph, pin, scratch, slot));
+        self.audit.end_step(graph, finding.unwrap_or_default());
         true
+    }
+
+    fn search_and_repair(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> Finding {
+        let neighbors = graph.neighbors(slot, 0).collect();
+        // It stays empty if the vector cannot be read.
+        scratch.pool.start(1);
+        let is_missed = self.is_missed(graph, pin, scratch, (slot, slot), 1);
+        // Only a link from a slot that this walk has reached is sure to repair it.
+        let reached = is_missed.then(|| self.rescore_pool(pin, scratch, slot));
+        let is_outdated = self.is_outdated(graph, pin, scratch, slot);
+        if is_outdated {
+            self.relink(graph, pin, scratch, slot);
+        }
+        self.link_from_one(graph, pin, scratch, &reached.unwrap_or_default(), slot);
+        Finding { is_missed, is_outdated, neighbors }
     }
 
     /// Returns whether many slots are nearer to `slot` than the neighbors on which it depends. Searches may still find it, but only until they begin

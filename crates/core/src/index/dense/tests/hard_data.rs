@@ -360,14 +360,12 @@ fn audits_do_not_repeat_their_repairs() {
     let mut numbers = Numbers(12);
     let vectors: Vectors = (0..4_000).map(|_| (0..128).map(|_| numbers.normal()).collect()).collect();
     let mut fixture = indexed(Euclid, GRAPH, EF / 2, &vectors);
-    let mut audit_all = |_| {
-        fixture.index.audit.suspect(&Vec::from_iter((0..4_000).map(Slot)));
+    let mut audit = |count| {
+        fixture.index.audit.suspect(&Vec::from_iter((0..count).map(Slot)));
         fixture.index.work(&mut fixture.scratch, usize::MAX)
     };
-    (0..3).for_each(|nth| _ = audit_all(nth));
-    fixture.index.audit.suspect(&Vec::from_iter((0..400).map(Slot)));
-    let units = fixture.index.work(&mut fixture.scratch, usize::MAX);
-    assert!((200..600).contains(&units), "{units}");
+    let units = [4_000, 4_000, 4_000, 400].map(&mut audit);
+    assert!((400..1_200).contains(&units[3]), "{units:?}");
 }
 
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
