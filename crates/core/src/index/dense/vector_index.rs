@@ -405,6 +405,10 @@ impl<R: Rows> VectorIndex<R> {
             done += renewed;
             // Linking and repairing alternate, so that neither waits for the other.
             let pin = self.slots.pin();
+            // Nothing scans the points that an audit has yet to repair, so it also runs during a load and while linking is off.
+            if let Some(graph) = self.graph().filter(|_| done % 2 == 1 && self.is_auditing()) {
+                self.audit_next(graph, &pin, scratch);
+            }
             let task = self.next_task(done % 2 == 0);
             let_others_act();
             match (task, &self.structure) {
@@ -677,7 +681,7 @@ impl<R: Rows> VectorIndex<R> {
     /// Returns the number of vectors that are to be linked: those of the tail, or none while linking is off. During an audit it is at least
     /// one, so that whoever waits for the index also waits for that.
     pub fn waiting_len(&self) -> usize {
-        if self.is_linking.load(Ordering::Relaxed) { self.unindexed_len() } else { 0 }
+        if self.is_linking.load(Ordering::Relaxed) { self.unindexed_len() } else { usize::from(self.is_auditing()) }
     }
 
     /// Number of vectors that are found through the graph, or of all if there is no graph.
@@ -691,7 +695,7 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     pub(in crate::index) fn is_auditing(&self) -> bool {
-        self.audit.is_due() && self.is_linking.load(Ordering::Relaxed)
+        self.audit.is_due()
     }
 
     /// Number of removed vectors that walks may still pass through.

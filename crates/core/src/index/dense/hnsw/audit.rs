@@ -19,6 +19,8 @@ use crate::index::quantization::CodeBuffer;
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
 use crate::index::vectors::{QueryBuffer, Rows};
 
+/// A larger `ef_construct` does not make an audit more lenient, because searches may well use a smaller `hnsw_ef`.
+const EF_MAX: usize = 100;
 /// The links of a slot are outdated if one in this many of `ef_construct` candidates are nearer than the neighbors on which it depends.
 const OUTDATED_ONE_IN: usize = 4;
 /// Outdated links alone do not justify linking a whole graph again. For each missed slot, an audit spreads from so many slots that have such links.
@@ -74,6 +76,14 @@ impl Audit {
         let mut plan = self.plan.lock();
         plan.suspects.extend(slots);
         self.is_due.fetch_or(!slots.is_empty(), Ordering::SeqCst);
+    }
+
+    /// Notes that a vector has moved to another slot.
+    pub(super) fn follow(&self, from: Slot, to: Slot) {
+        let mut plan = self.plan.lock();
+        if plan.suspects.contains(&from) || plan.seen.contains(&from) {
+            plan.suspects.insert(to);
+        }
     }
 
     /// Returns the slots from which a copy of the graph has to continue.
@@ -166,7 +176,7 @@ impl<R: Rows> VectorIndex<R> {
         _ = walk.walk_level(scratch, 0, |other| self.live.contains(other), &mut Cost::default());
         let (candidates, mut known) = (self.rescore_pool(pin, scratch, slot), Vec::new());
         self.score(pin, query, &Vec::from_iter(nearest_links(graph, slot)), &mut known);
-        let rank = (self.params.ef_construction / OUTDATED_ONE_IN).max(NEAREST_LINKS);
+        let rank = (self.params.ef_construction.min(EF_MAX) / OUTDATED_ONE_IN).max(NEAREST_LINKS);
         candidates.get(rank).is_some_and(|nearer| known.iter().all(|known| nearer.distance() < *known))
     }
 
@@ -242,7 +252,7 @@ impl<R: Rows> VectorIndex<R> {
         limit: usize,
     ) -> bool {
         let (mut cost, hit_count) = (Cost::default(), Ring::of(1).end());
-        let (ef, distance) = ((self.params.ef_construction / 2).max(hit_count), walk.distance(target));
+        let (ef, distance) = ((self.params.ef_construction.min(EF_MAX) / 2).max(hit_count), walk.distance(target));
         let Some(start) = walk.descend(scratch, 0, &mut cost) else { return false };
         scratch.visited.clear();
         scratch.visited.insert(start.slot());

@@ -45,9 +45,7 @@ impl<R: Rows> VectorIndex<R> {
             self.write_links(graph, pin, scratch, (to, 1), Some(&[]));
         }
         let_others_act();
-        if self.audit.is_due() {
-            self.audit.suspect(&[to]);
-        }
+        self.audit.follow(from, to);
         self.finish_link_after(to, &[from]);
         self.work.lock().moves.insert(from, to);
     }

@@ -336,6 +336,15 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
     let hidden = lost_count(&mut fixture, &sample, None);
     assert!(hidden > 20, "the hubs hide only {hidden} points before the audit");
 
+    // An audit gets its turns while many other vectors wait.
+    let mut loading = restarted(&fixture, &vectors);
+    (0..9_000).for_each(|_| _ = loading.put_vector(&numbers.near(&[9.0; 64], 1.0)));
+    while loading.index.tail_len() > 500 {
+        loading.index.work(&mut loading.scratch, 64);
+    }
+    assert!(lost_count(&mut loading, &sample, None) <= hidden / 2);
+
+    fixture.index.tune(Tuning { is_linking: false, ..Tuning::default() });
     for mut fixture in [restarted(&fixture, &vectors), adopted(&fixture, &vectors), fixture] {
         assert_eq!((fixture.index.waiting_len(), fixture.index.indexed_len()), (1, vectors.len() - 1));
         while fixture.index.waiting_len() > 0 {
@@ -346,6 +355,7 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
         assert!(lost <= 2, "{lost} of {hidden} points are still hidden");
         assert_eq!(restarted(&fixture, &vectors).index.waiting_len(), 0);
 
+        fixture.index.tune(Tuning::default());
         // The repairs must not depend on single hubs.
         (9_000..9_800).step_by(2).for_each(|slot| fixture.remove(Slot(slot)));
         fixture.settle();
@@ -354,18 +364,19 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
     }
 }
 
-/// Among random vectors, the narrow search of an audit misses some points.
+/// The rows are so short that searches miss points all over the graph, whatever is repaired.
 #[test]
-fn audits_do_not_repeat_their_repairs() {
-    let mut numbers = Numbers(12);
-    let vectors: Vectors = (0..4_000).map(|_| (0..128).map(|_| numbers.normal()).collect()).collect();
-    let mut fixture = indexed(Euclid, GRAPH, EF / 2, &vectors);
-    let mut audit = |count| {
-        fixture.index.audit.suspect(&Vec::from_iter((0..count).map(Slot)));
+fn misses_by_chance_do_not_make_every_audit_pass_through_the_graph() {
+    let (mut numbers, mut fixture) = (Numbers(12), Fixture::new(Euclid, 128, 4));
+    (0..6_000).for_each(|_| _ = fixture.put_vector(&numbers.direction(128)));
+    fixture.settle();
+    let audit = |nth: u32| {
+        fixture.index.audit.suspect(&Vec::from_iter((nth * 8..nth * 8 + 8).map(Slot)));
         fixture.index.work(&mut fixture.scratch, usize::MAX)
     };
-    let units = [4_000, 4_000, 4_000, 400].map(&mut audit);
-    assert!((400..1_200).contains(&units[3]), "{units:?}");
+    let units: Vec<usize> = (0..16).map(audit).collect();
+    let last: usize = units[8..].iter().sum();
+    assert!((500..12_000).contains(&last), "{units:?}");
 }
 
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
