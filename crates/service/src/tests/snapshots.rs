@@ -170,10 +170,10 @@ async fn a_snapshot_of_format_6_is_recovered_with_its_graph() {
     }
     fixture.service.recover_collection(name_of("c"), fixture.send(&bytes).await, None).await.unwrap();
     assert_eq!((fixture.count("c").await, saved.len()), (2_000, 2_000));
-    // The graph of an earlier release gets a few more links, which make every point reachable.
+    // The graph of an earlier release gets more links, which make every point reachable, and an audit adds others.
     let rows = local_graph(&fixture.service, "c").await.unwrap();
     let same_count = rows.iter().zip(&saved).filter(|(row, saved)| row == saved).count();
-    assert!(same_count >= 1_500, "{same_count}");
+    assert!(same_count >= 1_200, "{same_count}");
     // The collection links new points.
     fixture.upsert(points(5_000..5_010)).await;
     assert_eq!(local_graph(&fixture.service, "c").await.unwrap().len(), 2_010);

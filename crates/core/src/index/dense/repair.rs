@@ -3,8 +3,8 @@
 //! A removed slot stays in the graph, where walks pass through it but never return it, until there are enough removed
 //! ones for a sweep. The sweep replaces links to removed slots by links to the live slots behind them (through any
 //! number of removed ones), as far as the heuristic chooses them (consolidation as in FreshDiskANN, arXiv 2105.09613,
-//! with HNSW's selection). A slot is also linked once more if it has lost many of its links, or one of its nearest neighbors whose
-//! successors do not link to it.
+//! with HNSW's selection). A slot is also linked once more if it has lost many of its links, or one of its nearest neighbors while
+//! those that take that place do not link to it.
 //!
 //! Why no link is left: the slots of a sweep were dead before it began, links are only written to slots that were seen
 //! live under the row's lock, and the sweep takes the lock of every row that may have such a link. Slots that are linked
