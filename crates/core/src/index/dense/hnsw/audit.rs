@@ -1,8 +1,10 @@
 //! Searches for points of a graph by their own vectors, and repairs those that are missed or whose links are outdated.
 //!
 //! A group of [hubs](super::hubs) that comes late draws the searches for older points to itself, and has no links to them. An *audit* begins
-//! with the points that are suspected of that, and spreads from those that are missed, above all to others with outdated links. So it costs little if
-//! nothing is hidden, and covers the whole region if much is. The index is not complete before it has ended.
+//! with the points that are suspected of that, and spreads from those that are missed or outdated. The index is not complete before it has ended.
+//!
+//! Misses alone do not show damage, because on hard data they also happen by chance, again and again. Outdated links do, and they are repaired
+//! for good. So only they pay for the searches by which an audit spreads.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,13 +25,10 @@ use crate::index::vectors::{QueryBuffer, Rows};
 const EF_MAX: usize = 100;
 /// The links of a slot are outdated if one in this many of `ef_construct` candidates are nearer than the neighbors on which it depends.
 const OUTDATED_ONE_IN: usize = 4;
-/// Outdated links alone do not justify linking a whole graph again. For each missed slot, an audit spreads from so many slots that have such links.
-const OUTDATED_PER_MISS: usize = 64;
-/// An audit spreads from any missed slot to its neighbors, and to so many neighbors of each of them.
+/// An audit spreads from a missed slot to its neighbors, and to so many neighbors of each of them.
 const SECOND_LINKS: usize = 4;
-/// On hard data, every change causes new misses by chance. So each suspect pays for only so many of these searches, and an index saves up
-/// for at most so many per point.
-const SEARCHES_PER_SUSPECT: usize = 128;
+/// Each outdated slot pays for so many searches, and an index saves up for at most so many per point.
+const SEARCHES_PER_OUTDATED: usize = 64;
 const SAVINGS_PER_POINT: usize = 2;
 
 /// The searches that are planned for a graph.
@@ -51,9 +50,11 @@ struct Plan {
     is_running: bool,
     /// These wait for the next round, because the current one may already have passed their region.
     suspects: BTreeSet<Slot>,
-    /// From so many more slots with outdated links the round may spread.
-    credit: usize,
-    /// The number of searches around missed slots that have been paid for. The next round inherits them.
+    /// So many slots at the front of the queue were suspects.
+    suspect_count: usize,
+    /// Whether the round has missed a slot.
+    has_missed: bool,
+    /// The number of searches that have been paid for. The next round inherits them.
     savings: usize,
 }
 
@@ -93,34 +94,35 @@ impl Audit {
     }
 
     /// Returns the next slot, unless another thread is working on one.
-    fn begin_step(&self, point_count: usize) -> Option<Slot> {
+    fn begin_step(&self) -> Option<Slot> {
         let mut plan = self.plan.lock();
         if plan.queue.is_empty() {
             let suspects = std::mem::take(&mut plan.suspects);
-            let paid = plan.enqueue(suspects) * SEARCHES_PER_SUSPECT;
-            plan.savings = (plan.savings + paid).min(SAVINGS_PER_POINT * point_count);
+            plan.suspect_count = plan.enqueue(suspects);
         }
         let slot = *plan.queue.front()?;
         (!std::mem::replace(&mut plan.is_running, true)).then_some(slot)
     }
 
-    fn end_step(&self, graph: &Graph, Finding { is_missed, is_outdated, neighbors }: Finding) {
+    fn end_step(&self, graph: &Graph, point_count: usize, Finding { is_missed, is_outdated, neighbors }: Finding) {
         let mut plan = self.plan.lock();
-        plan.credit += usize::from(is_missed && is_outdated) * OUTDATED_PER_MISS;
-        // This needs no savings, because the same links are outdated only once.
-        if is_outdated && plan.credit > 0 {
-            plan.credit -= 1;
-            plan.enqueue(neighbors.iter().copied());
+        plan.has_missed |= is_missed;
+        if is_outdated {
+            plan.savings = (plan.savings + SEARCHES_PER_OUTDATED).min(SAVINGS_PER_POINT * point_count);
         }
-        if is_missed && plan.savings > 0 {
-            let second = neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(SECOND_LINKS));
+        // Ordinary growth also outdates links. Without a miss, they only justify a look around the suspects.
+        let spreads = is_missed || is_outdated && (plan.has_missed || plan.suspect_count > 0);
+        if spreads && plan.savings > 0 {
+            let second_count = if is_missed { SECOND_LINKS } else { 0 };
+            let second = neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(second_count));
             let count = plan.enqueue(neighbors.iter().copied().chain(second));
             plan.savings = plan.savings.saturating_sub(count);
         }
         plan.queue.pop_front();
+        plan.suspect_count = plan.suspect_count.saturating_sub(1);
         plan.is_running = false;
         if plan.queue.is_empty() {
-            (plan.queue, plan.seen, plan.credit) = Default::default();
+            (plan.queue, plan.seen, plan.has_missed) = Default::default();
             self.is_due.store(!plan.suspects.is_empty(), Ordering::SeqCst);
         }
     }
@@ -146,9 +148,9 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Audits one slot, and returns whether there was one. Only one thread does that at a time.
     pub(in crate::index::dense) fn audit_next(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch) -> bool {
-        let Some(slot) = self.audit.begin_step(self.live.count()) else { return false };
+        let Some(slot) = self.audit.begin_step() else { return false };
         let finding = self.is_searchable(slot).then(|| self.search_and_repair(graph, pin, scratch, slot));
-        self.audit.end_step(graph, finding.unwrap_or_default());
+        self.audit.end_step(graph, self.live.count(), finding.unwrap_or_default());
         true
     }
 

@@ -364,19 +364,19 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
     }
 }
 
-/// The rows are so short that searches miss points all over the graph, whatever is repaired.
+/// Searches miss points all over such a graph, whatever is repaired, and short vectors often have suspects.
 #[test]
-fn misses_by_chance_do_not_make_every_audit_pass_through_the_graph() {
-    let (mut numbers, mut fixture) = (Numbers(12), Fixture::new(Euclid, 128, 4));
-    (0..6_000).for_each(|_| _ = fixture.put_vector(&numbers.direction(128)));
+fn misses_by_chance_do_not_make_single_insertions_costly() {
+    let (mut numbers, mut fixture) = (Numbers(12), Fixture::new(Euclid, 128, 8));
+    let mut vector = || scaled(&numbers.direction(128), (0.3 * numbers.normal()).exp());
+    (0..6_000).for_each(|_| _ = fixture.put_vector(&vector()));
     fixture.settle();
-    let audit = |nth: u32| {
-        fixture.index.audit.suspect(&Vec::from_iter((nth * 8..nth * 8 + 8).map(Slot)));
+    let insert = |_| {
+        fixture.put_vector(&vector());
         fixture.index.work(&mut fixture.scratch, usize::MAX)
     };
-    let units: Vec<usize> = (0..16).map(audit).collect();
-    let last: usize = units[8..].iter().sum();
-    assert!((500..12_000).contains(&last), "{units:?}");
+    let units: usize = (0..300).map(insert).sum();
+    assert!((400..3_000).contains(&units), "{units}");
 }
 
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
