@@ -97,15 +97,9 @@ def test_a_change_of_every_element_of_a_long_list(site):
 def test_a_batch_of_text_queries_on_two_shards(site):
     node = create(site, 30_000, {"text": "common"}, shard_number=2)
     call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "scoring": True}})
-    with contextlib.ExitStack() as measuring:
-        measuring.enter_context(takes_at_most(node, 60))
+    with takes_at_most(node, 60):
         found = query_all(node, [{"query": {"text": "common"}, "using": "text", "limit": 3}] * 300)
-        check_memory = measuring.pop_all().close
     assert [[hit["id"] for hit in hits] for hits in found] == [[0, 1, 2]] * 300
-    try:
-        check_memory()
-    except AssertionError:
-        pytest.xfail("The peak is usually 4 MiB, but up to 260 MiB in about one run of three.")
 
 
 def test_a_batch_of_deep_pages_on_two_shards(site):

@@ -35,10 +35,13 @@ impl Page {
 pub(crate) fn trimmed<T>(mut items: Vec<T>) -> Vec<T> {
     /// Less spare room is not worth a call to the allocator.
     const SPARE_MAX: usize = 64;
-    if items.capacity() > 2 * items.len() + SPARE_MAX {
-        items.shrink_to_fit();
+    if items.capacity() <= 2 * items.len() + SPARE_MAX {
+        return items;
     }
-    items
+    // The allocator would shrink the block in place. What that frees is just too small for the next such list, so it would stay unused.
+    let mut copy = Vec::with_capacity(items.len());
+    copy.append(&mut items);
+    copy
 }
 
 /// A hit with its shown score.
