@@ -21,8 +21,7 @@ SCAN = {"allocated": 256, "reads": 2, "peak": 0}
 BYTES_PER_READ = 512
 #: Costs that are known to grow too fast, by a regular expression for the names of their tests. A test that passes must leave this list.
 FAULTS = {
-    r"query_points\.rows-.*": "A multivector query allocates memory for each of its rows and each point.",
-    r"count_points\.must_not-.*-3": "Each condition of `must_not` allocates a new set of the points of a small shard.",
+    r"count_points\.must_not-.*-3": "To subtract from a set of up to 4,096 points, the bitmap library copies it. The old one is freed at once.",
 }
 
 

@@ -126,8 +126,6 @@ impl<'a> TokenQuery<'a> {
     ) -> Result<(), Stopped> {
         let (width, (all_steps, all_lengths)) = (self.coder.width, codes.row_terms());
         lines.resize(width / 4, Line::default());
-        let tiles: Vec<[&[i8]; TILE]> =
-            self.z.chunks_exact(TILE * width).map(|z| std::array::from_fn(|at| &z[at * width..][..width])).collect();
         for (number, (panel, of_rows)) in self.coder.panels(codes).zip(all_steps.chunks(PANEL)).enumerate() {
             stop.poll()?;
             prefetch(panel.as_ptr_range().end, panel.len() / size_of::<Line>());
@@ -135,7 +133,10 @@ impl<'a> TokenQuery<'a> {
             let steps = padded(of_rows, 0.0);
             let lengths = if has_lengths { &all_lengths[number * PANEL..] } else { &[0.0; PANEL][..] };
             let lengths = padded(&lengths[..of_rows.len()], f32::INFINITY);
-            for (tile, (z, terms)) in tiles.iter().zip(self.terms.as_chunks::<TILE>().0).enumerate() {
+            for (tile, (z, terms)) in
+                self.z.chunks_exact(TILE * width).zip(self.terms.as_chunks::<TILE>().0).enumerate()
+            {
+                let z = &std::array::from_fn(|at| &z[at * width..][..width]);
                 // SAFETY: each row has four bytes per line, the width is that of a panel, and the kernel was chosen for this CPU.
                 let sums = unsafe { (self.coder.kernel)(z, lines) };
                 for (at, (sums, [step, zero])) in sums.iter().zip(terms).enumerate() {
