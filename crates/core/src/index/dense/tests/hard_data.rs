@@ -375,8 +375,10 @@ fn misses_by_chance_do_not_make_single_insertions_costly() {
         fixture.put_vector(&vector());
         fixture.index.work(&mut fixture.scratch, usize::MAX)
     };
-    let units: usize = (0..300).map(insert).sum();
-    assert!((400..3_000).contains(&units), "{units}");
+    let units: Vec<usize> = (0..600).map(insert).collect();
+    // The first ones spend what the build has saved.
+    let sum: usize = units[300..].iter().sum();
+    assert!((350..2_400).contains(&sum), "{sum}");
 }
 
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
