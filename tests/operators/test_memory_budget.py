@@ -30,7 +30,7 @@ def node(site):
     node.binary.write_text(script)
     node.binary.chmod(0o755)
     start(node)
-    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 2})
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "sparse_vectors": {"words": {}}, "shard_number": 2})
     node.write("c", [0], payload={"tag": 1})
     yield node
     assert status_mib(node, "VmHWM") - status_mib(node, "RssFile") < LIMIT_MIB
@@ -42,8 +42,16 @@ def upsert(first, point_count):
     return {"points": [{"id": n, "vector": [n, 0], "payload": {"items": OBJECTS}} for n in range(first, first + point_count)]}
 
 
+def words(count):
+    return " ".join(f"w{n}" for n in range(count))
+
+
 def text_filter(word_count):
-    return {"must": {"key": "text", "match": {"text": " ".join(f"w{n}" for n in range(word_count))}}}
+    return {"must": {"key": "text", "match": {"text": words(word_count)}}}
+
+
+def bm25(word_count):
+    return {"text": words(word_count), "model": "qdrant/bm25"}
 
 
 BODIES = {
@@ -53,6 +61,10 @@ BODIES = {
     "words": lambda: ("POST", "/count", {"filter": text_filter(1_500_000)}),
     "words in a search": lambda: ("POST", "/query", {"prefetch": {"filter": text_filter(1_500_000)}, "query": [0, 0]}),
     "words in a write": lambda: ("POST", "/delete", {"filter": text_filter(500_000)}),
+    "words in a formula": lambda: ("POST", "/query", {"prefetch": {}, "query": {"formula": text_filter(2_500_000)["must"]}}),
+    "words of a text query": lambda: ("POST", "/query", {"query": {"text": words(2_500_000)}, "using": "text"}),
+    "words of a BM25 query": lambda: ("POST", "/query", {"query": bm25(3_000_000), "using": "words"}),
+    "words of a BM25 document": lambda: ("PUT", "", {"points": [{"id": 1, "vector": {"words": bm25(3_000_000)}}]}),
     "filter above prefetches": lambda: (
         "POST",
         "/query",
@@ -63,7 +75,7 @@ BODIES = {
 
 @pytest.mark.parametrize("name", BODIES)
 def test_a_request_that_can_never_fit_gets_a_final_error(node, name):
-    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": "text"})
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "scoring": True}})
     method, path, body = BODIES[name]()
     with pytest.raises(Refused, match=TOO_LARGE) as refusal:
         eventually(lambda: call(node, method, POINTS + path, body))

@@ -22,7 +22,7 @@ use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, MultiVector, NamedVectors, Point, PointId, PointOp, PointSelector,
     Vector, VectorParams,
 };
-use quiver_payload::filter::{needs_vectors, word_count};
+use quiver_payload::filter::{needs_vectors, text_word_count, word_count};
 use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_command, encode_command_with_texts};
 
 use crate::Error;
@@ -45,12 +45,28 @@ const ENTRY_IDS_MAX: usize = 524_288;
 const WORD_BYTES: usize = 320;
 /// A write to a collection with text indexes needs this many times as much, because its log entry has a condition for each word.
 const LOGGED_WORD_COPIES: usize = 6;
+/// The memory for one word of a text that becomes a BM25 vector. Those of a short text are not worth counting.
+const WEIGHED_WORD_BYTES: usize = 128;
+const SHORT_TEXT_BYTES: usize = 16 << 10;
 
 /// Fails if the request has no memory for the words of a filter, in so many shards at once. Splitting a text cannot be interrupted.
 pub(crate) fn check_room_for_words(filter: Option<&Filter>, shard_count: usize) -> Result<(), Refusal> {
     match filter.map_or(0, word_count) {
         0 => Ok(()),
         count => quiver_meter::check_room_for((count * WORD_BYTES * shard_count) as u64),
+    }
+}
+
+/// Like [`check_room_for_words`], for the text of a query that a text index scores.
+pub(crate) fn check_room_for_text(text: &str, shard_count: usize) -> Result<(), Refusal> {
+    quiver_meter::check_room_for((text_word_count(text) * WORD_BYTES * shard_count) as u64)
+}
+
+/// Like [`check_room_for_words`], for a text that becomes a BM25 vector.
+pub(crate) fn check_room_to_weigh(text: &str) -> Result<(), Refusal> {
+    match text.len() {
+        ..=SHORT_TEXT_BYTES => quiver_meter::poll(),
+        _ => quiver_meter::check_room_for((text_word_count(text) * WEIGHED_WORD_BYTES) as u64),
     }
 }
 

@@ -14,6 +14,7 @@ use quiver_runtime::task;
 use quiver_text::WordSearch;
 use serde_json::{Map, Value};
 
+use crate::checks::check_room_to_weigh;
 use crate::explain::{Outline, Stage};
 use crate::seen::TraceRecorder;
 use crate::vector_models::{
@@ -282,12 +283,15 @@ async fn weigh_documents(
             Some((known, search)) if known == options => search,
             _ => WordSearch::new(&options_for(&collection.config, &name, &options)).map_err(wrong_input)?,
         };
-        let (weights, tokens) = search.bm25.weigh_document(bm25_text(&input)?);
+        let text = bm25_text(&input)?;
+        check_room_to_weigh(text)?;
+        let (weights, tokens) = search.bm25.weigh_document(text);
         trace.note_tokens(&model, tokens as u64);
         recent.insert(name, (options, search));
         Ok(Vector::Sparse(weights))
     };
-    let weighed = task::spawn_blocking(move || texts.into_iter().map(weigh).collect::<Result<Vec<_>, Error>>()).await;
+    let weigh_all = move || texts.into_iter().map(weigh).collect::<Result<Vec<_>, Error>>();
+    let weighed = task::spawn_blocking(quiver_meter::carried(weigh_all)).await;
     let weighed = weighed.map_err(|stopped| Error::Model(models::Error::Failed(stopped.to_string())))??;
     pending.into_iter().zip(weighed).for_each(|((_, place), vector)| *place = vector);
     Ok(())

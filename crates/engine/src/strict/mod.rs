@@ -37,7 +37,7 @@ use quiver_model::{
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
-use crate::checks::check_room_for_words;
+use crate::checks::{check_room_for_text, check_room_for_words};
 use crate::fan_out::ShardRead;
 use crate::read::{ANY_REPLICA, Count};
 use crate::route::CollectionRoute;
@@ -168,12 +168,24 @@ impl Engine {
 
     fn admit_level(&self, route: &CollectionRoute, level: &QueryLevel) -> Result<(), Error> {
         self.admit_filter(route, level.filter.as_ref())?;
+        match &level.ranking {
+            Ranking::Text { query, .. } => check_room_for_text(query, self.shards_at_once(route))?,
+            Ranking::Formula(formula) => {
+                let must = formula.expression.conditions().into_iter().cloned().collect();
+                check_room_for_words(Some(&Filter { must, ..Filter::default() }), self.shards_at_once(route))?;
+            }
+            _ => {}
+        }
         level.prefetch.iter().try_for_each(|source| self.admit_level(route, source))
     }
 
     fn admit_filter(&self, route: &CollectionRoute, filter: Option<&Filter>) -> Result<(), Error> {
         self.note_filter(route, filter);
-        Ok(check_room_for_words(filter, route.shards.len().min(self.search_thread_count()))?)
+        Ok(check_room_for_words(filter, self.shards_at_once(route))?)
+    }
+
+    fn shards_at_once(&self, route: &CollectionRoute) -> usize {
+        route.shards.len().min(self.search_thread_count())
     }
 
     /// Takes what a read costs from the rate limits.

@@ -231,13 +231,17 @@ pub fn word_count(filter: &Filter) -> usize {
             | Match::FuzzyTextAny(text),
         ) = predicate
         {
-            // In some scripts, each letter is a word.
-            let is_end = |letter: char| !letter.is_ascii_alphanumeric() && !('\u{80}'..'\u{E00}').contains(&letter);
-            count.update(|count| count + text.split(is_end).count());
+            count.update(|count| count + text_word_count(text));
         }
         false
     });
     count.get()
+}
+
+/// Returns about how many words a tokenizer finds in a text.
+pub fn text_word_count(text: &str) -> usize {
+    // In some scripts, each letter is a word.
+    text.split(|letter: char| !letter.is_ascii_alphanumeric() && !('\u{80}'..'\u{E00}').contains(&letter)).count()
 }
 
 /// Whether some condition, at any depth, tolerates typos.
