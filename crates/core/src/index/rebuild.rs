@@ -3,6 +3,7 @@
 //! The new column is filled beside the old one, which takes all writes and answers all searches until then. Writers know nothing of it:
 //! each pass over the slots looks for those that only one of the two has.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use quiver_model::{Slot, Vector};
@@ -34,6 +35,8 @@ pub struct Rebuild {
     /// The number of vectors at the beginning, and of all that have been copied since.
     first_len: usize,
     copied_count: AtomicUsize,
+    /// The round of the new graph's audit in which it has first had nearly all vectors.
+    audit_round: OnceLock<u64>,
 }
 
 /// The result of one step of copying.
@@ -53,9 +56,18 @@ impl Rebuild {
         if let Some((center, (_, new))) = center.or_else(|| both?.0.center()).zip(both) {
             new.set_center(center);
         }
-        let (is_hurried, next, copied_count) = Default::default();
-        let rebuild =
-            Rebuild { first_len: old.live_len(), old, new, is_hurried, has_graph, step_len, next, copied_count };
+        let (is_hurried, next, copied_count, audit_round) = Default::default();
+        let rebuild = Rebuild {
+            first_len: old.live_len(),
+            old,
+            new,
+            is_hurried,
+            has_graph,
+            step_len,
+            next,
+            copied_count,
+            audit_round,
+        };
         // Graphs and centroids are best computed when all vectors are there.
         rebuild.new.tune(Tuning { is_linking: rebuild.is_inverted(), ..Tuning::default() });
         rebuild
@@ -169,12 +181,17 @@ impl Rebuild {
         Ok(if self.finish(scratch, tuning) { Copied::All } else { Copied::Some(count) })
     }
 
+    /// Returns whether the audit still has suspects that it had at the first call. Steady writes may bring later ones forever.
+    fn waits_for_audit(&self) -> bool {
+        let round = self.new.dense().and_then(|index| index.audit_round());
+        round.is_some_and(|round| round < self.audit_round.get_or_init(|| round) + 2)
+    }
+
     /// Completes the new column, which has all vectors, unless too many of them are still unindexed, or may be hidden.
     fn finish(&self, scratch: &mut Scratch, tuning: Tuning) -> bool {
         let Rebuild { old, new, .. } = self;
         if self.waits() {
-            let is_auditing = new.dense().is_some_and(|index| index.is_auditing());
-            if is_auditing || self.backlog() > self.step_len / 8 + old.tail_len() {
+            if self.backlog() > self.step_len / 8 + old.tail_len() || self.waits_for_audit() {
                 return false;
             }
             while self.backlog() > old.tail_len() && new.work(scratch, 1) > 0 {}

@@ -694,8 +694,13 @@ impl<R: Rows> VectorIndex<R> {
         self.tail.count().max(usize::from(self.is_auditing() && self.live.count() > 0))
     }
 
-    pub(in crate::index) fn is_auditing(&self) -> bool {
+    fn is_auditing(&self) -> bool {
         self.audit.is_due()
+    }
+
+    /// Returns the number of the audit's current round, if there is an audit.
+    pub(in crate::index) fn audit_round(&self) -> Option<u64> {
+        self.is_auditing().then(|| self.audit.ended_rounds())
     }
 
     /// Number of removed vectors that walks may still pass through.

@@ -3,8 +3,8 @@
 //! A group of [hubs](super::hubs) that comes late draws the searches for older points to itself, and has no links to them. An *audit* begins
 //! with the points that are suspected of that, and spreads from those that are missed or outdated. The index is not complete before it has ended.
 //!
-//! Misses alone do not show damage, because on hard data they also happen by chance, again and again. Outdated links do, and they are repaired
-//! for good. So only they pay for the searches by which an audit spreads.
+//! Misses alone do not show damage, because on hard data they also happen by chance, again and again. Outdated links do. So only their
+//! successful repairs pay for the searches by which an audit spreads.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ const EF_MAX: usize = 100;
 const OUTDATED_ONE_IN: usize = 4;
 /// An audit spreads from a missed slot to its neighbors, and to so many neighbors of each of them.
 const SECOND_LINKS: usize = 4;
-/// Each outdated slot pays for so many searches, and an index saves up for at most so many per point.
+/// Each outdated slot that has been repaired pays for so many searches, and an index saves up for at most so many per point.
 const SEARCHES_PER_OUTDATED: usize = 64;
 const SAVINGS_PER_POINT: usize = 2;
 
@@ -56,13 +56,15 @@ struct Plan {
     has_missed: bool,
     /// The number of searches that have been paid for. The next round inherits them.
     savings: usize,
+    ended_rounds: u64,
 }
 
 /// What the search for a slot has shown.
 #[derive(Default)]
 struct Finding {
     is_missed: bool,
-    is_outdated: bool,
+    /// Whether its links were outdated, and are no longer.
+    was_outdated: bool,
     /// Its neighbors before the repair, which may have replaced some of them by hubs.
     neighbors: Vec<Slot>,
 }
@@ -70,6 +72,11 @@ struct Finding {
 impl Audit {
     pub(in crate::index::dense) fn is_due(&self) -> bool {
         self.is_due.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of rounds that have ended. All that is planned now is done after two more.
+    pub(in crate::index::dense) fn ended_rounds(&self) -> u64 {
+        self.plan.lock().ended_rounds
     }
 
     /// Plans to search for these slots.
@@ -104,14 +111,14 @@ impl Audit {
         (!std::mem::replace(&mut plan.is_running, true)).then_some(slot)
     }
 
-    fn end_step(&self, graph: &Graph, point_count: usize, Finding { is_missed, is_outdated, neighbors }: Finding) {
+    fn end_step(&self, graph: &Graph, point_count: usize, Finding { is_missed, was_outdated, neighbors }: Finding) {
         let mut plan = self.plan.lock();
         plan.has_missed |= is_missed;
-        if is_outdated {
+        if was_outdated {
             plan.savings = (plan.savings + SEARCHES_PER_OUTDATED).min(SAVINGS_PER_POINT * point_count);
         }
         // Ordinary growth also outdates links. Without a miss, they only justify a look around the suspects.
-        let spreads = is_missed || is_outdated && (plan.has_missed || plan.suspect_count > 0);
+        let spreads = is_missed || was_outdated && (plan.has_missed || plan.suspect_count > 0);
         if spreads && plan.savings > 0 {
             let second_count = if is_missed { SECOND_LINKS } else { 0 };
             let second = neighbors.iter().flat_map(|of| graph.neighbors(*of, 0).take(second_count));
@@ -123,6 +130,7 @@ impl Audit {
         plan.is_running = false;
         if plan.queue.is_empty() {
             (plan.queue, plan.seen, plan.has_missed) = Default::default();
+            plan.ended_rounds += 1;
             self.is_due.store(!plan.suspects.is_empty(), Ordering::SeqCst);
         }
     }
@@ -161,25 +169,29 @@ impl<R: Rows> VectorIndex<R> {
         let is_missed = self.is_missed(graph, pin, scratch, (slot, slot), 1);
         // Only a link from a slot that this walk has reached is sure to repair it.
         let reached = is_missed.then(|| self.rescore_pool(pin, scratch, slot));
-        let is_outdated = self.is_outdated(graph, pin, scratch, slot);
-        if is_outdated {
-            self.relink(graph, pin, scratch, slot);
-        }
+        let was_outdated = self.neighbor_distance_max(graph, pin, scratch, slot).is_some_and(|distance_max| {
+            let is_outdated = |scratch: &mut Scratch| {
+                self.link_distances(pin, slot, &Vec::from_iter(nearest_links(graph, slot)), &mut scratch.distances);
+                scratch.distances.iter().all(|known| distance_max < *known)
+            };
+            is_outdated(scratch) && {
+                self.relink(graph, pin, scratch, slot);
+                !is_outdated(scratch)
+            }
+        });
         self.link_from_one(graph, pin, scratch, &reached.unwrap_or_default(), slot);
-        Finding { is_missed, is_outdated, neighbors }
+        Finding { is_missed, was_outdated, neighbors }
     }
 
-    /// Returns whether many slots are nearer to `slot` than the neighbors on which it depends. Searches may still find it, but only until they begin
-    /// elsewhere or a link is lost. This continues the walk in the pool.
-    fn is_outdated(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> bool {
-        let (query, stop, mut buffer) = (self.rows.slot_query(pin, slot), Stop::of_thread(), CodeBuffer::default());
-        let coarse = self.rows.coarse_slot_query(pin, slot, &mut buffer).unwrap_or(query);
-        let walk = Walk { index: self, graph, pin, query: coarse, linked: None, stop: &stop };
+    /// Returns the distance within which `slot` should have a neighbor on which it depends, because many other slots are that near. Without
+    /// one, searches may still find it, but only until they begin elsewhere or a link is lost. This continues the walk in the pool.
+    fn neighbor_distance_max(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> Option<f32> {
+        let (stop, mut buffer) = (Stop::of_thread(), CodeBuffer::default());
+        let query = self.rows.coarse_slot_query(pin, slot, &mut buffer).unwrap_or(self.rows.slot_query(pin, slot));
+        let walk = Walk { index: self, graph, pin, query, linked: None, stop: &stop };
         _ = walk.walk_level(scratch, 0, |other| self.live.contains(other), &mut Cost::default());
-        let (candidates, mut known) = (self.rescore_pool(pin, scratch, slot), Vec::new());
-        self.score(pin, query, &Vec::from_iter(nearest_links(graph, slot)), &mut known);
         let rank = (self.params.ef_construction.min(EF_MAX) / OUTDATED_ONE_IN).max(NEAREST_LINKS);
-        candidates.get(rank).is_some_and(|nearer| known.iter().all(|known| nearer.distance() < *known))
+        self.rescore_pool(pin, scratch, slot).get(rank).map(|candidate| candidate.distance())
     }
 
     /// Returns the other live candidates of the pool, sorted by the distances by which links are chosen. Those of a walk may be coarser.
@@ -189,7 +201,7 @@ impl<R: Rows> VectorIndex<R> {
         fresh.extend(
             pool.sorted().iter().map(|of| of.slot()).filter(|other| *other != slot && self.live.contains(*other)),
         );
-        self.score(pin, self.rows.slot_query(pin, slot), fresh, distances);
+        self.link_distances(pin, slot, fresh, distances);
         let mut candidates: Vec<Candidate> =
             fresh.iter().zip(&*distances).map(|(other, d)| Candidate::new(*d, *other, true)).collect();
         candidates.sort_unstable();

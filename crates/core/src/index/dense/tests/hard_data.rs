@@ -364,21 +364,24 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
     }
 }
 
-/// Searches miss points all over such a graph, whatever is repaired, and short vectors often have suspects.
+/// Searches miss points all over such a graph, whatever is repaired, and short vectors often have suspects. With the larger spread, links are
+/// chosen by relative distances.
 #[test]
 fn misses_by_chance_do_not_make_single_insertions_costly() {
-    let (mut numbers, mut fixture) = (Numbers(12), Fixture::new(Euclid, 128, 8));
-    let mut vector = || scaled(&numbers.direction(128), (0.3 * numbers.normal()).exp());
-    (0..6_000).for_each(|_| _ = fixture.put_vector(&vector()));
-    fixture.settle();
-    let insert = |_| {
-        fixture.put_vector(&vector());
-        fixture.index.work(&mut fixture.scratch, usize::MAX)
-    };
-    let units: Vec<usize> = (0..600).map(insert).collect();
-    // The first ones spend what the build has saved.
-    let sum: usize = units[300..].iter().sum();
-    assert!((350..2_400).contains(&sum), "{sum}");
+    for (spread, count) in [(0.3, 6_000), (0.7, 3_000)] {
+        let (mut numbers, mut fixture) = (Numbers(12), Fixture::new(Euclid, 128, 8));
+        let mut vector = || scaled(&numbers.direction(128), (spread * numbers.normal()).exp());
+        (0..count).for_each(|_| _ = fixture.put_vector(&vector()));
+        fixture.settle();
+        let insert = |_| {
+            fixture.put_vector(&vector());
+            fixture.index.work(&mut fixture.scratch, usize::MAX)
+        };
+        let units: Vec<usize> = (0..600).map(insert).collect();
+        // The first ones spend what the build has saved.
+        let sum: usize = units[300..].iter().sum();
+        assert!((350..2_400).contains(&sum), "{spread}: {sum}");
+    }
 }
 
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
