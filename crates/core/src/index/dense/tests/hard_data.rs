@@ -384,6 +384,26 @@ fn misses_by_chance_do_not_make_single_insertions_costly() {
     }
 }
 
+#[test]
+fn a_rebuild_waits_for_the_audit_of_its_build_but_not_for_later_suspects() {
+    let mut fixture = Fixture::new(Euclid, 16, 8);
+    let suspects = fixture.put_many(500);
+    fixture.settle();
+    let Fixture { slots, index, mut scratch, .. } = fixture;
+    let new = Arc::new(DenseIndex::new(slots.clone(), IndexParams { m: 12, ..*index.params() }, None));
+    let rebuild = Rebuild::new(Column::Dense(Arc::new(index)), Column::Dense(new.clone()), None, 100);
+    let (pin, mut audited_steps) = (slots.pin(), 0);
+    let is_done = |_| {
+        rebuild.work(&mut scratch, 5);
+        new.audit.suspect(&suspects);
+        audited_steps += usize::from(new.live_len() == 500 && new.tail_len() == 0);
+        let read = |slot| rebuild.old().intact_vector(&pin, slot);
+        rebuild.copy_some((&pin, &mut scratch), Tuning::default(), read).unwrap() == Copied::All
+    };
+    assert!((0..1_000).any(is_done));
+    assert!(audited_steps >= 40, "{audited_steps}");
+}
+
 /// The 1,000 chunks of small documents, and the 5,000 of a large one.
 fn small_and_large(numbers: &mut Numbers, chunk_count: usize, noise: f32) -> (Vectors, Vectors) {
     let small = (0..1_000 / chunk_count).flat_map(|_| numbers.document(128, chunk_count, noise)).collect();
