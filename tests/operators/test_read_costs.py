@@ -107,3 +107,17 @@ def test_bytes_under_cosine_are_not_held_in_memory(site):
         call(node, "PUT", "/collections/c/points?wait=true", {"points": [{"id": 7, "vector": (factor * rows[7]).tolist()}]})
         (hit,) = search(node, "c", rows[7], limit=1, with_vector=True)
         assert (hit["id"], hit["score"], hit["vector"]) == (7, pytest.approx(1), (factor * rows[7]).tolist())
+
+
+@pytest.mark.parametrize(("cosine", "reads_max"), [(0.92, 140), (0.995, 500)])
+def test_near_duplicates_are_searched_again_by_their_vectors_only_if_their_order_was_poor(site, cosine, reads_max):
+    """Groups of 250 have this cosine among themselves. The last rows are the queries."""
+    rng = np.random.default_rng(0)
+    centers, noise = rng.standard_normal((16, 128)), rng.standard_normal((4_100, 128))
+    rows = (centers[np.arange(4_100) % 16] * cosine**0.5 + noise * (1 - cosine) ** 0.5).astype(np.float32)
+    rows, queries = rows[:4_000], rows[4_000:]
+    node = create(site, rows)
+    found, reads = with_reads(node, lambda: [{hit["id"] for hit in search(node, "c", query)} for query in queries])
+    best = [set(np.argsort(np.square(rows - query).sum(1))[:10].tolist()) for query in queries]
+    assert sum(len(hits & expected) for hits, expected in zip(found, best, strict=True)) >= 950
+    assert reads <= reads_max * len(queries)

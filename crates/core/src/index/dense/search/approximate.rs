@@ -308,6 +308,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         const ERRORS_MIN: usize = 11;
         /// A candidate is ruled out by a threshold if its estimate is this many standard deviations beyond it.
         const DEVIATIONS: f32 = 3.5;
+        const EARLY_POSITION: f64 = 0.2;
         let Scratch { pool, nearest, fresh, distances, ranking, deferred, .. } = scratch;
         let RingSearch { search, ref planner, ring, ref mut rescored, .. } = *self;
         let by_codes = planner.has_codes() && !search.params.codes.rescores;
@@ -395,7 +396,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             Some(codes) if codes.bits() == CodeBits::One => 1.0,
             _ => 0.7,
         };
-        if let Some(unwanted) = unwanted.filter(|_| rescored.errors.check(share).is_err()) {
+        if rescored.errors.check(share).is_ok() {
+            return Ok(());
+        }
+        if let Some(unwanted) = unwanted {
             // The few errors of the wanted candidates may be large by chance, and giving up the codes costs thousands of reads.
             let sample = unwanted.sample(PER_HIT * ERRORS_MIN);
             fresh.clear();
@@ -405,7 +409,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             pairs.for_each(|(candidate, distance)| rescored.errors.add(candidate.distance(), *distance));
             cost.distances += fresh.len() as u64;
             cost.rescored += fresh.len() as u64;
+            return rescored.errors.check(share);
         }
-        rescored.errors.check(share)
+        // The hits show directly how good the order was. If they came early, few can be behind the last candidate, and reading more is a waste.
+        let came_early = is_costly && pool.mean_position(nearest.finish()).is_some_and(|mean| mean < EARLY_POSITION);
+        if came_early { Ok(()) } else { Err(CodesMislead) }
     }
 }
