@@ -14,7 +14,7 @@ use quiver_model::Slot;
 use quiver_paging::slots::{Pin, slots_of_word};
 
 use super::select::{NEAREST_LINKS, nearest_links};
-use super::walk::Walk;
+use super::walk::{Measure, Walk};
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::Graph;
 use crate::index::quantization::CodeBuffer;
@@ -188,7 +188,7 @@ impl<R: Rows> VectorIndex<R> {
     fn neighbor_distance_max(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> Option<f32> {
         let (stop, mut buffer) = (Stop::of_thread(), CodeBuffer::default());
         let query = self.rows.coarse_slot_query(pin, slot, &mut buffer).unwrap_or(self.rows.slot_query(pin, slot));
-        let walk = Walk { index: self, graph, pin, query, linked: None, stop: &stop };
+        let walk = Walk { index: self, graph, pin, query, measure: Measure::Plain, stop: &stop };
         _ = walk.walk_level(scratch, 0, |other| self.live.contains(other), &mut Cost::default());
         let rank = (self.params.ef_construction.min(EF_MAX) / OUTDATED_ONE_IN).max(NEAREST_LINKS);
         self.rescore_pool(pin, scratch, slot).get(rank).map(|candidate| candidate.distance())
@@ -245,7 +245,7 @@ impl<R: Rows> VectorIndex<R> {
                 self.rows.coarse_slot_query(pin, query, &mut buffer).unwrap_or_else(|| self.rows.slot_query(pin, query))
             }
         };
-        let walk = Walk { index: self, graph, pin, query: code, linked: None, stop: &stop };
+        let walk = Walk { index: self, graph, pin, query: code, measure: Measure::Plain, stop: &stop };
         let mut is_missed = self.walk_misses(&walk, scratch, (query, target), limit);
         // A search gives up codes that turn out to be too imprecise.
         if !is_missed && (is_too_coarse || codes.is_some_and(|codes| codes.coarse_row(pin, query).is_none())) {

@@ -17,7 +17,7 @@ use std::collections::BinaryHeap;
 use quiver_model::{Metric, Slot};
 use quiver_paging::slots::Pin;
 
-use super::walk::Walk;
+use super::walk::{Measure, Walk};
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::search::{Candidate, Cost, Scratch, Stopped};
 use crate::index::vectors::Rows;
@@ -103,7 +103,7 @@ impl<R: Rows> Walk<'_, R> {
     fn separations(&self, slot: Slot, others: &[Slot], out: &mut [f32]) {
         let Walk { index, pin, .. } = *self;
         index.rows.score(pin, index.rows.slot_query(pin, slot), others, out);
-        if self.linked.is_some() {
+        if let Measure::Links(_) = self.measure {
             index.make_relative(slot, others, out);
         }
         index.make_separations(pin, slot, others, out);

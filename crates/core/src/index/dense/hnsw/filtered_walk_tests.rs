@@ -6,7 +6,7 @@ use quiver_model::{Metric, Slot};
 use quiver_paging::testing::Numbers;
 
 use super::filtered_walk::Members;
-use super::walk::Walk;
+use super::walk::{Measure, Walk};
 use crate::index::dense::tests::{Fixture, approximate};
 use crate::index::search::Candidate;
 use crate::index::*;
@@ -133,7 +133,7 @@ fn walk(
     let (index, scratch, pin, stop) = (&fixture.index, &mut fixture.scratch, fixture.slots.pin(), Stop::new());
     let (mut buffer, mut cost) = (QueryBuffer::default(), Cost::default());
     let query = index.rows.query(query, &mut buffer);
-    let walk = Walk { index, graph: index.graph().unwrap(), pin: &pin, query, linked: None, stop: &stop };
+    let walk = Walk { index, graph: index.graph().unwrap(), pin: &pin, query, measure: Measure::Plain, stop: &stop };
     scratch.visited.clear();
     let start = walk.descend(scratch, 0, &mut cost).unwrap();
     scratch.visited.insert(start.slot());

@@ -7,7 +7,7 @@ use quiver_model::Slot;
 use quiver_paging::slots::{Pin, slots_of_word};
 
 use super::select::NEAREST_LINKS;
-use super::walk::Walk;
+use super::walk::{Measure, Walk};
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::dense::work::let_others_act;
 use crate::index::graph::Graph;
@@ -147,7 +147,8 @@ impl<R: Rows> VectorIndex<R> {
         let fine = self.rows.slot_query(pin, slot);
         let needs_walk = found.is_none() || graph.level(slot) > 0;
         let coarse = if needs_walk { self.rows.coarse_slot_query(pin, slot, &mut buffer) } else { None };
-        let walk = Walk { index: self, graph, pin, query: coarse.unwrap_or(fine), linked: Some(slot), stop: &stop };
+        let walk =
+            Walk { index: self, graph, pin, query: coarse.unwrap_or(fine), measure: Measure::Links(slot), stop: &stop };
         let chosen = self.walk_to_neighbors(&walk, scratch, slot, (coarse.map(|_| fine), found));
         scratch.code = buffer;
         chosen

@@ -26,7 +26,7 @@ pub(super) use bulk::{Batch, Progress};
 pub(super) use cycle::Trace;
 pub(super) use filtered_walk::{Ended, Members, RARE};
 pub(super) use select::nearest_links;
-pub(super) use walk::Walk;
+pub(super) use walk::{Measure, Walk};
 
 #[cfg(test)]
 mod filtered_walk_tests;

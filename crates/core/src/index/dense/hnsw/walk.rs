@@ -19,14 +19,23 @@ pub(super) const ROWS_AHEAD: usize = 4;
 /// While a walk expands candidates up to this rank, it is still approaching the query, and soon finds better ones.
 const APPROACH_RANK: usize = 4;
 
+/// The distances that a walk compares.
+#[derive(Clone, Copy)]
+pub(in crate::index::dense) enum Measure {
+    Plain,
+    /// Those by which the links of this slot are chosen. They may be [relative](super::relative).
+    Links(Slot),
+    /// Plain ones, but relative ones for vectors below this length.
+    AvoidingShorter(f32),
+}
+
 /// One query in one graph.
 pub(in crate::index::dense) struct Walk<'a, R: Rows> {
     pub(in crate::index::dense) index: &'a VectorIndex<R>,
     pub(in crate::index::dense) graph: &'a Graph,
     pub(in crate::index::dense) pin: &'a Pin<'a>,
     pub(in crate::index::dense) query: R::Query<'a>,
-    /// The slot that is being linked, if the walk is for one. Then distances may be [relative](super::relative).
-    pub(in crate::index::dense) linked: Option<Slot>,
+    pub(in crate::index::dense) measure: Measure,
     pub(in crate::index::dense) stop: &'a Stop,
 }
 
@@ -133,8 +142,10 @@ impl<R: Rows> Walk<'_, R> {
 
     #[inline(always)]
     fn make_relative(&self, slots: &[Slot], distances: &mut [f32]) {
-        if let Some(linked) = self.linked {
-            self.index.make_relative(linked, slots, distances);
+        match self.measure {
+            Measure::Plain => {}
+            Measure::Links(slot) => self.index.make_relative(slot, slots, distances),
+            Measure::AvoidingShorter(length) => self.index.avoid_shorter(length, slots, distances),
         }
     }
 

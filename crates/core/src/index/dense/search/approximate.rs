@@ -5,7 +5,7 @@ use quiver_model::{Metric, Slot};
 use super::few_reads::distance_from;
 use super::{Outcome, Rescoring, Search};
 use crate::distance::CodeBits;
-use crate::index::dense::hnsw::{Ended, Members, Walk};
+use crate::index::dense::hnsw::{Ended, Measure, Members, Walk};
 use crate::index::dense::ivf::Probe;
 use crate::index::dense::plan::{Plan, Planner};
 use crate::index::dense::vector_index::Structure;
@@ -29,11 +29,11 @@ impl<R: Rows> Search<'_, R> {
         let (planner, &Search { index, pin, stop, .. }) = (self.planner(), self);
         let query = index.rows.code_query(self.query, planner.has_codes(), buffer);
         let source = match &index.structure {
-            Structure::Graph(graph) => Source::Graph(Walk { index, graph, pin, query, linked: None, stop }),
+            Structure::Graph(graph) => Source::Graph(Walk { index, graph, pin, query, measure: Measure::Plain, stop }),
             Structure::Inverted(ivf) => Source::Ivf(Probe::new((index, ivf), pin, (self.numbers, query), stop)),
             Structure::Flat | Structure::Tokens(_) => return self.full_scan(scratch, cost),
         };
-        let (matches, rescored, has_left_crowd) = Default::default();
+        let (matches, rescored, has_left_short, has_left_crowd) = Default::default();
         let has_dead_slots = index.repair_len() > 0;
         let mut rings = RingSearch {
             search: self,
@@ -44,6 +44,7 @@ impl<R: Rows> Search<'_, R> {
             ring,
             matches,
             rescored,
+            has_left_short,
             has_left_crowd,
             has_dead_slots,
         };
@@ -100,6 +101,7 @@ struct RingSearch<'s, 'a, R: Rows> {
     ring: Ring,
     matches: Option<Members<'s>>,
     rescored: Rescored,
+    has_left_short: bool,
     has_left_crowd: bool,
     /// The index had dead slots when the search began. Even after a sweep has removed them, the search may still be among them.
     has_dead_slots: bool,
@@ -166,6 +168,9 @@ impl<R: Rows> RingSearch<'_, '_, R> {
     fn search_ring(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Next, Stopped> {
         scratch.pool.reach(self.planner.kept(self.strategy, self.ring));
         let mut ended = self.traverse(scratch, cost)?;
+        if ended == Ended::Nearest && self.look_beyond_short(scratch, cost)? {
+            ended = self.traverse(scratch, cost)?;
+        }
         if ended == Ended::Nearest && self.look_beyond_crowd(scratch, cost)? {
             ended = self.traverse(scratch, cost)?;
         }
@@ -283,6 +288,18 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             }
             (_, None) => walk.walk_level(scratch, 0, |slot| search.index.live.contains(slot), cost).map(ended),
         }
+    }
+
+    /// If the hits of the ring are much shorter than the query (see `hnsw::relative`), offers longer vectors to the pool, and
+    /// returns true. A graph search does this at most once.
+    fn look_beyond_short(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<bool, Stopped> {
+        let (search, is_due) = (self.search, !self.has_left_short && self.strategy != Strategy::Scan);
+        let (Source::Graph(walk), true) = (&self.source, is_due) else { return Ok(false) };
+        let counts = (self.ring.end(), self.planner.kept(self.strategy, self.ring));
+        let starts = walk.longer_starts(scratch, search.numbers, counts, cost)?;
+        scratch.offer_leaders(&starts, |slot| search.is_eligible(slot));
+        self.has_left_short = !starts.is_empty();
+        Ok(self.has_left_short)
     }
 
     /// If the last hits of the ring are a crowd (see `hnsw::crowds`), offers the leaders of other crowds to the pool, and returns

@@ -364,6 +364,21 @@ fn hubs_that_come_later_hide_no_older_points_once_nothing_waits() {
     }
 }
 
+/// The shortest group turns on relative distances, by which the groups are hardly linked to each other. The best hits of most queries are in the
+/// middle one.
+#[test]
+fn groups_of_three_lengths_do_not_hide_each_other() {
+    let mut numbers = Numbers(13);
+    let mut group = |count, length| Vec::from_iter((0..count).map(|_| scaled(&numbers.direction(56), length)));
+    let (long, middle, short, queries) = (group(4_000, 1.0), group(1_500, 0.5), group(500, 0.1), group(100, 1.0));
+    let mut vectors = [&long[..], &middle, &short].concat();
+    numbers.shuffle(&mut vectors);
+    let mut fixture = indexed(Euclid, GRAPH, EF, &vectors);
+    let (lost, recall) =
+        (lost_count(&mut fixture, &long[..1_000], None), recall(&mut fixture, &queries, &approximate(10, EF)));
+    assert!(lost <= 2 && recall >= 0.97, "{lost} of 1,000 are lost, and the recall is {recall}");
+}
+
 /// Searches miss points all over such a graph, whatever is repaired, and short vectors often have suspects. With the larger spread, links are
 /// chosen by relative distances.
 #[test]
