@@ -86,7 +86,8 @@ impl Engine {
         });
         // The task keeps the account open, because it holds the write even if the client has gone.
         let account = quiver_meter::current();
-        let write = async move { engine.run_batch(&scope, ops, options, account.as_ref()).await };
+        // A task that holds the large future itself would copy it several times.
+        let write = async move { Box::pin(engine.run_batch(&scope, ops, options, account.as_ref())).await };
         task::spawn(write).await.unwrap_or_else(|stopped| Err(Error::OutcomeUnknown { why: stopped.to_string() }))
     }
 
@@ -195,7 +196,7 @@ impl Engine {
             })
         };
         let mut parts: Vec<ShardCommands> = plan.commands.iter().filter_map(part).collect();
-        let apply = async {
+        let apply = pin!(async {
             let (began, bytes) =
                 (route.context.began, |part: &ShardCommands| part.commands.iter().map(Bytes::len).sum());
             let pace = |part: &ShardCommands| {
@@ -210,7 +211,7 @@ impl Engine {
                 }
             }
             self.send(&route.collection, parts).await
-        };
+        });
         let applied = match options.deadline {
             None => apply.await,
             Some(deadline) => match tokio::time::timeout_at(deadline.into(), apply).await {
@@ -232,7 +233,8 @@ impl Engine {
     /// if one fails, so that nothing is still being proposed when the caller is answered.
     pub async fn send(&self, collection: &Collection, parts: Vec<ShardCommands>) -> Result<Applied, Error> {
         let (mut all, mut failed) = (Applied::default(), None);
-        let sending = parts.into_iter().map(|part| (part.sent_bytes(), self.send_to_shard(collection, part)));
+        // The futures are boxed because they are large, and would be copied several times.
+        let sending = parts.into_iter().map(|part| (part.sent_bytes(), Box::pin(self.send_to_shard(collection, part))));
         for applied in join_all(within(SENT_BYTES_MAX, sending.collect())).await {
             match applied {
                 Ok(applied) => all.extend(applied),

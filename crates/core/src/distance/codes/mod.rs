@@ -114,6 +114,13 @@ struct QueryTerms {
     sum_offset: i32,
 }
 
+/// A query code with its terms, for comparing it with several batches of rows.
+#[derive(Clone, Copy)]
+pub(crate) struct PreparedQuery<'a> {
+    code: &'a [u8],
+    terms: QueryTerms,
+}
+
 /// A row or a query code in two parts. Only a split row has a second part, and only while that is in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Code<'a> {
@@ -486,13 +493,30 @@ impl CodeDistances {
     /// Each of `rows` points to [`CodeDistances::walk_bytes`] readable bytes that do not change during the call.
     #[inline]
     pub unsafe fn distances(&self, query_code: &[u8], rows: &[*const u8], out: &mut [f32]) {
-        assert_eq!((rows.len(), query_code.len()), (out.len(), self.query_bytes()));
+        // SAFETY: as the caller guarantees.
+        unsafe { self.prepared_distances(self.prepare(query_code), rows, out) }
+    }
+
+    /// Does the part of [`CodeDistances::distances`] that is the same for all rows.
+    #[inline]
+    pub(crate) fn prepare<'a>(&self, query_code: &'a [u8]) -> PreparedQuery<'a> {
+        assert_eq!(query_code.len(), self.query_bytes());
         let CodeTerms { step, bias, sum, .. } = CodeTerms::read(query_code);
         let step = if self.is_exact() { 1.0 } else { step / self.layout.sum_factor() as f32 };
         let terms = QueryTerms { step: self.factor * step, bias, sum_offset: self.layout.sum_offset_per_z() * sum };
+        PreparedQuery { code: query_code, terms }
+    }
+
+    /// Does the rest of [`CodeDistances::distances`].
+    ///
+    /// # Safety
+    /// The rows are as there, and this kernel has prepared the query.
+    #[inline]
+    pub(crate) unsafe fn prepared_distances(&self, query: PreparedQuery<'_>, rows: &[*const u8], out: &mut [f32]) {
+        assert_eq!(rows.len(), out.len());
         // SAFETY: the lengths are as asserted, the rows as the caller guarantees, and the kernel was chosen for this
         // processor.
-        unsafe { (self.walk)(Code::whole(query_code), terms, self.shape, [rows, rows], out) }
+        unsafe { (self.walk)(Code::whole(query.code), query.terms, self.shape, [rows, rows], out) }
     }
 
     /// As [`CodeDistances::distances`], but split rows are compared as a whole.

@@ -343,8 +343,9 @@ impl Codes {
             (CodeQuery::Row(row), Some(second)) => return self.estimate_whole(second, row, slots, out),
             (CodeQuery::Coarse(query) | CodeQuery::Fine(query) | CodeQuery::Row(Code { first: query, .. }), _) => query,
         };
+        let query = self.kernel.prepare(query);
         // SAFETY: the rows are as in `stored`.
-        let score = |rows: &[*const u8], out: &mut [f32]| unsafe { self.kernel.distances(query, rows, out) };
+        let score = |rows: &[*const u8], out: &mut [f32]| unsafe { self.kernel.prepared_distances(query, rows, out) };
         self.rows.score_rows(slots, self.rows.width(), out, score);
     }
 

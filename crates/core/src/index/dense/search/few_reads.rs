@@ -8,7 +8,7 @@ use quiver_paging::slots::Pin;
 use super::Request;
 use crate::distance::CodeBits;
 use crate::index::dense::vector_index::DenseIndex;
-use crate::index::quantization::length;
+use crate::index::quantization::lanes;
 use crate::index::search::{
     Candidate, Pool, QuantizationParams, Scratch, SearchParams, SlotEstimate, SlotHits, Stop, Stopped,
 };
@@ -186,5 +186,5 @@ impl DenseIndex {
 }
 
 pub(super) fn distance_from(center: &[f32], query: &[f32]) -> f32 {
-    length(&query.iter().zip(center).map(|(x, center)| x - center).collect::<Vec<_>>())
+    lanes(query, center, |sum, x, center| sum + (x - center) * (x - center)).iter().sum::<f32>().sqrt()
 }
