@@ -13,9 +13,9 @@ mod tokens;
 pub use codes::{CodeBuffer, CodeQuery};
 
 pub(super) use center::Mean;
-pub(super) use codes::{Codes, dot, lanes, length, rounding};
 #[cfg(feature = "gpu")]
 pub(super) use codes::rounded;
+pub(super) use codes::{Codes, dot, lanes, length, rounding};
 pub(super) use estimates::{CodesMislead, Errors};
 #[cfg(feature = "gpu")]
 pub(super) use rotation::Rotation;

@@ -284,20 +284,24 @@ impl<R: Rows> VectorIndex<R> {
         Some(codes.kernel().row_error(codes.row(pin, slot)?))
     }
 
-    /// If the best candidates on level 0 are a [crowd](super::crowds), continues the walk from the leaders of other crowds. These become
-    /// candidates too, however far they are, so that the crowds are linked to each other.
+    /// If the best candidates on level 0 are a [crowd](super::crowds), continues the walk from the leaders of other crowds, and if most
+    /// candidates are [much shorter](super::relative), from longer ones. These become candidates too, however far they are, so that the groups
+    /// are linked to each other.
     fn look_beyond_crowd(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot) {
         let (ef, scale, mut cost) = (self.params.ef_construction, self.rows.scale(walk.pin, slot), Cost::default());
-        if !walk.is_crowded(scratch, (Ring::of(1).end(), ef), scale, &mut cost) {
+        let mut starts =
+            walk.longer_starts(scratch, |spread| spread.length(slot), (ef, ef), &mut cost).unwrap_or_default();
+        if walk.is_crowded(scratch, (Ring::of(1).end(), ef), scale, &mut cost) {
+            starts.extend(walk.leaders(scratch, ef, scale, &mut cost).unwrap_or_default());
+        } else if starts.is_empty() {
             return;
         }
         let is_candidate = |other: Slot| other != slot && self.live.contains(other);
-        let leaders = walk.leaders(scratch, ef, scale, &mut cost).unwrap_or_default();
-        scratch.offer_leaders(&leaders, is_candidate);
+        scratch.offer_leaders(&starts, is_candidate);
         if walk.walk_level(scratch, 0, is_candidate, &mut cost).is_err() {
             return;
         }
-        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(&leaders).map(|of| of.slot()).collect();
+        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(&starts).map(|of| of.slot()).collect();
         scratch.visited.clear();
         scratch.visited.insert(slot);
         self.gather(walk, scratch, &found);

@@ -6,7 +6,8 @@
 //! are no hubs.
 //!
 //! A search compares plain distances, so shorter vectors still draw it to themselves, and they may have no links to long ones. If its best
-//! candidates are much shorter than the query, it therefore also [walks by relative distances](Walk::longer_starts).
+//! candidates are much shorter than the query, it therefore also [walks by relative distances](Walk::longer_starts). So does an insertion
+//! whose candidates are, because a few short vectors have no room for the links back to all long ones.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +16,6 @@ use quiver_paging::slots::Pin;
 
 use super::walk::{Measure, Walk};
 use crate::index::dense::vector_index::VectorIndex;
-use crate::index::quantization::length;
 use crate::index::search::{Candidate, Cost, Scratch, Stopped};
 use crate::index::vectors::{Rows, Spread};
 
@@ -80,19 +80,19 @@ impl<R: Rows> VectorIndex<R> {
 }
 
 impl<R: Rows> Walk<'_, R> {
-    /// Returns further starts for a search whose best `hit_count` candidates are mostly much shorter than its query, or else none. It has
+    /// Returns further starts for a walk whose best `hit_count` candidates are mostly much shorter than its query, or else none. It has
     /// kept `ef` candidates.
     pub(in crate::index::dense) fn longer_starts(
         &self,
         scratch: &mut Scratch,
-        query: &[f32],
+        query_length: impl FnOnce(&Spread) -> f32,
         (hit_count, ef): (usize, usize),
         cost: &mut Cost,
     ) -> Result<Vec<Candidate>, Stopped> {
         /// If the hits are this many times shorter than the query, the best ones may have a length in between, and no links from either side.
         const FAR_SHORTER_BY: f32 = 3.0;
         let Some(spread) = self.index.spread() else { return Ok(Vec::new()) };
-        let (own, mut starts) = (length(query), Vec::new());
+        let (own, mut starts) = (query_length(spread), Vec::new());
         let between = self.index.has_relative_distances().then_some(own / FAR_SHORTER_BY);
         for length in [own].into_iter().chain(between) {
             let hits = scratch.pool.sorted().iter().take(hit_count);

@@ -296,7 +296,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         let (search, is_due) = (self.search, !self.has_left_short && self.strategy != Strategy::Scan);
         let (Source::Graph(walk), true) = (&self.source, is_due) else { return Ok(false) };
         let counts = (self.ring.end(), self.planner.kept(self.strategy, self.ring));
-        let starts = walk.longer_starts(scratch, search.numbers, counts, cost)?;
+        let starts = walk.longer_starts(scratch, |_| length(search.numbers), counts, cost)?;
         scratch.offer_leaders(&starts, |slot| search.is_eligible(slot));
         self.has_left_short = !starts.is_empty();
         Ok(self.has_left_short)
