@@ -21,7 +21,7 @@ SCAN = {"allocated": 256, "reads": 2, "peak": 0}
 BYTES_PER_READ = 512
 #: Costs that are known to grow too fast, by a regular expression for the names of their tests. A test that passes must leave this list.
 FAULTS = {
-    r"count_points\.must_not-.*-3": "To subtract from a set of up to 4,096 points, the bitmap library copies it. The old one is freed at once.",
+    r"count_points\.must_not-.*-3": "To subtract from a set of up to 4,096 points, the bitmap library copies it and frees the old one.",
 }
 
 
