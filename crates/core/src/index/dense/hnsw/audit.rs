@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use quiver_model::Slot;
 use quiver_paging::slots::{Pin, slots_of_word};
 
+use super::crowds::Hits;
+use super::second_walk::FirstWalk;
 use super::select::{NEAREST_LINKS, nearest_links};
 use super::walk::{Measure, Walk};
 use crate::index::dense::vector_index::VectorIndex;
@@ -285,9 +287,9 @@ impl<R: Rows> VectorIndex<R> {
             return false;
         }
         let scale = self.rows.scale(walk.pin, query);
-        if walk.is_crowded(scratch, (hit_count, hit_count), scale, &mut cost) {
+        if let Hits::Crowd = walk.classify_hits(scratch, FirstWalk { hit_count, ef: hit_count, scale }, &mut cost) {
             let leaders = walk.leaders(scratch, 2 * ef, scale, &mut cost).unwrap_or_default();
-            scratch.offer_leaders(&leaders, |slot| self.live.contains(slot));
+            scratch.offer_starts(&leaders, |slot| self.live.contains(slot));
         }
         !reaches(scratch)
     }

@@ -4,7 +4,7 @@
 //! other than to the query, such as the chunks of one long document, or [hubs](super::select) at the center of the data. If a crowd fills
 //! the pool, the walk has in effect one candidate, and all links of that candidate lead back into the crowd. Three things prevent this:
 //!
-//! - After a walk, a few distances show whether its best candidates are a crowd ([`Walk::is_crowded`]).
+//! - After a walk, a few distances show whether its best candidates are a crowd ([`Walk::classify_hits`]).
 //! - If they are, a second walk keeps one candidate per crowd, its *leader* ([`Walk::leaders`]). That walk also starts from the
 //!   [outposts](super::outposts), because no link may lead out of the crowd. The first walk then continues from the leaders.
 //! - The neighbors that a vector has in its own crowd do not displace its links to other crowds ([`VectorIndex::crowd_edge`]).
@@ -17,6 +17,7 @@ use std::collections::BinaryHeap;
 use quiver_model::{Metric, Slot};
 use quiver_paging::slots::Pin;
 
+use super::second_walk::FirstWalk;
 use super::walk::{Measure, Walk};
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::search::{Candidate, Cost, Scratch, Stopped};
@@ -33,12 +34,29 @@ const FLAT_DIMENSION: f32 = 50.0;
 /// The higher the ratio, the lower that power may be: it is enough if its product with the logarithm of the ratio reaches this. Hubs
 /// of half the usual length need that, and 1 % of the queries on fashion-mnist reach it.
 const FLAT_PRODUCT: f32 = 28.0;
+/// Candidates that are not a crowd are hubs if even the last one is farther from the query than the hits are from each other, and if their
+/// number grows with this power of the distance. About 1 % of the queries on sentence embeddings and fashion-mnist meet both conditions.
+const HUB_DIMENSION: f32 = 38.0;
+/// The ratio of hubs is at least this. Most searches are below it, and need no further check.
+const HUB_RATIO: f32 = 0.9;
 /// Candidates that are compared to find a crowd. Two of them have to be in it.
-const PROBE_COUNT: usize = 3;
+pub(super) const PROBE_COUNT: usize = 3;
 /// The walk for leaders keeps one for this many candidates of the first walk, within these bounds. It compares all pairs of them.
 const CANDIDATES_PER_LEADER: usize = 2;
 const LEADERS_MIN: usize = 8;
 const LEADERS_MAX: usize = 128;
+
+/// Where a walk has ended.
+pub(super) enum Hits {
+    Ordinary,
+    Crowd,
+    /// Among [hubs](super::hubs) such as these. They have this separation from each other, and a larger one from the query.
+    Hubs {
+        hubs: [Slot; PROBE_COUNT],
+        mutual: f32,
+        to_query: f32,
+    },
+}
 
 impl<R: Rows> VectorIndex<R> {
     /// How far apart two vectors are, in a form that can be compared by ratios under every metric: it is 0 for equal vectors, and it
@@ -58,7 +76,7 @@ impl<R: Rows> VectorIndex<R> {
 
     /// The separation of a candidate from a query that has this scale.
     #[inline]
-    fn separation_of(&self, pin: &Pin<'_>, candidate: Candidate, scale: f32) -> f32 {
+    pub(super) fn separation_of(&self, pin: &Pin<'_>, candidate: Candidate, scale: f32) -> f32 {
         self.separation(candidate.distance(), scale * self.rows.scale(pin, candidate.slot()))
     }
 
@@ -109,42 +127,43 @@ impl<R: Rows> Walk<'_, R> {
         index.make_separations(pin, slot, others, out);
     }
 
-    /// How many times farther the last of these candidates is from the query than from those before it.
-    fn crowd_ratio(&self, candidates: &[Candidate], scale: f32) -> f32 {
-        let Some([a, b, c, last]) = candidates.last_chunk() else { return 0.0 };
-        let mut separations = [0.0; PROBE_COUNT];
-        self.separations(last.slot(), &[a.slot(), b.slot(), c.slot()], &mut separations);
-        separations.sort_unstable_by(f32::total_cmp);
-        self.index.separation_of(self.pin, *last, scale) / separations[1]
-    }
-
-    /// Whether the last of the best `hit_count` candidates are a crowd. The walk has kept `ef` candidates, and `scale` is that of its
-    /// query.
-    pub(in crate::index::dense) fn is_crowded(
-        &self,
-        scratch: &Scratch,
-        (hit_count, ef): (usize, usize),
-        scale: f32,
-        cost: &mut Cost,
-    ) -> bool {
-        let (index, sorted) = (self.index, scratch.pool.sorted());
-        let kept = &sorted[..sorted.len().min(ef)];
-        let Some(hits) = kept.get(..hit_count) else { return false };
-        let ratio = self.crowd_ratio(hits, scale);
+    /// Tells from the last few of its hits where a walk has ended.
+    pub(super) fn classify_hits(&self, scratch: &Scratch, first: FirstWalk, cost: &mut Cost) -> Hits {
+        let (index, sorted, hit_count) = (self.index, scratch.pool.sorted(), first.hit_count);
+        // A larger `ef` must not change the verdict, or it could find less.
+        let kept = &sorted[..sorted.len().min(first.ef).min(10 * hit_count)];
+        let Some([a, b, c, last]) = kept.get(..hit_count).and_then(<[_]>::last_chunk) else { return Hits::Ordinary };
+        let (others, mut separations) = ([a, b, c].map(|of| of.slot()), [0.0; PROBE_COUNT]);
+        self.separations(last.slot(), &others, &mut separations);
         cost.distances += PROBE_COUNT as u64;
-        let is_flat = || {
-            let [near, far] = [hits, kept].map(|of| index.separation_of(self.pin, of[of.len() - 1], scale));
-            let dimension =
-                if index.has_long_vectors() { FLAT_DIMENSION } else { FLAT_DIMENSION.min(FLAT_PRODUCT / ratio.ln()) };
-            (far / near).powf(dimension / 2.0) < kept.len() as f32 / hit_count as f32
-        };
+        let [x, y, z] = separations;
+        let mutual = x.min(y).max(x.max(y).min(z));
+        let near = index.separation_of(self.pin, *last, first.scale);
+        let ratio = near / mutual;
+        if ratio > CLEAR_RATIO {
+            return Hits::Crowd;
+        }
         // Few candidates are often about equally far by chance.
-        ratio > CLEAR_RATIO || (ratio > RATIO && kept.len() >= 3 * hit_count && is_flat())
+        if kept.len() < 3 * hit_count || ratio < HUB_RATIO {
+            return Hits::Ordinary;
+        }
+        let far = index.separation_of(self.pin, kept[kept.len() - 1], first.scale);
+        let is_flat = |dimension: f32| (far / near).powf(dimension / 2.0) < kept.len() as f32 / hit_count as f32;
+        if index.has_long_vectors() {
+            return if ratio > RATIO && is_flat(FLAT_DIMENSION) { Hits::Crowd } else { Hits::Ordinary };
+        }
+        if ratio > RATIO && is_flat(FLAT_DIMENSION.min(FLAT_PRODUCT / ratio.ln())) {
+            Hits::Crowd
+        } else if far > mutual && is_flat(HUB_DIMENSION) && !index.has_relative_distances() {
+            Hits::Hubs { hubs: others, mutual, to_query: far }
+        } else {
+            Hits::Ordinary
+        }
     }
 
     /// Walks level 0 from the best `ef` candidates of the pool and from the outposts. Returns the nearest slots of which no two are in a
     /// crowd, nearest first.
-    pub(in crate::index::dense) fn leaders(
+    pub(super) fn leaders(
         &self,
         scratch: &mut Scratch,
         ef: usize,
@@ -204,15 +223,6 @@ impl<R: Rows> Walk<'_, R> {
             let mut separations = distances.iter();
             fresh.retain(|_| separations.next().is_some_and(|separation| *separation >= crowd_max));
             cost.visited += 1;
-        }
-    }
-}
-
-impl Scratch {
-    /// Offers the leaders that a walk has not seen to its pool, so that it continues from them.
-    pub(in crate::index::dense) fn offer_leaders(&mut self, leaders: &[Candidate], is_eligible: impl Fn(Slot) -> bool) {
-        for leader in leaders.iter().filter(|leader| self.visited.insert(leader.slot())) {
-            self.pool.offer(Candidate::new(leader.distance(), leader.slot(), is_eligible(leader.slot())));
         }
     }
 }

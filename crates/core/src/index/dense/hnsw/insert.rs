@@ -6,6 +6,7 @@
 use quiver_model::Slot;
 use quiver_paging::slots::{Pin, slots_of_word};
 
+use super::second_walk::FirstWalk;
 use super::select::NEAREST_LINKS;
 use super::walk::{Measure, Walk};
 use crate::index::dense::vector_index::VectorIndex;
@@ -13,7 +14,7 @@ use crate::index::dense::work::let_others_act;
 use crate::index::graph::Graph;
 use crate::index::quantization::{CodesMislead, Errors};
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
-use crate::index::vectors::Rows;
+use crate::index::vectors::{Rows, Spread};
 
 /// Candidates that are compared exactly to check the estimated distances of all.
 const CHECKED: usize = 8;
@@ -187,7 +188,7 @@ impl<R: Rows> VectorIndex<R> {
                 nearest_above = Some(scratch.pool.sorted().first().copied().unwrap_or(start));
             }
             if level == 0 {
-                self.look_beyond_crowd(walk, scratch, slot);
+                self.look_further(walk, scratch, slot);
             }
             let mut chosen = std::mem::take(&mut scratch.chosen[level]);
             chosen.clear();
@@ -284,20 +285,18 @@ impl<R: Rows> VectorIndex<R> {
         Some(codes.kernel().row_error(codes.row(pin, slot)?))
     }
 
-    /// If the best candidates on level 0 are a [crowd](super::crowds), continues the walk from the leaders of other crowds, and if most
-    /// candidates are [much shorter](super::relative), from longer ones. These become candidates too, however far they are, so that the groups
-    /// are linked to each other.
-    fn look_beyond_crowd(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot) {
-        let (ef, scale, mut cost) = (self.params.ef_construction, self.rows.scale(walk.pin, slot), Cost::default());
-        let mut starts =
-            walk.longer_starts(scratch, |spread| spread.length(slot), (ef, ef), &mut cost).unwrap_or_default();
-        if walk.is_crowded(scratch, (Ring::of(1).end(), ef), scale, &mut cost) {
-            starts.extend(walk.leaders(scratch, ef, scale, &mut cost).unwrap_or_default());
-        } else if starts.is_empty() {
+    /// Continues the walk on level 0 from what a [second walk](super::second_walk) finds, if it needs one. These slots become candidates too,
+    /// however far they are, so that the groups are linked to each other.
+    fn look_further(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot) {
+        let (ef, mut cost) = (self.params.ef_construction, Cost::default());
+        let first = FirstWalk { hit_count: Ring::of(1).end(), ef, scale: self.rows.scale(walk.pin, slot) };
+        let length = |spread: &Spread| spread.length(slot);
+        let starts = walk.further_starts(scratch, first, (length, ef), &mut cost).unwrap_or_default();
+        if starts.is_empty() {
             return;
         }
         let is_candidate = |other: Slot| other != slot && self.live.contains(other);
-        scratch.offer_leaders(&starts, is_candidate);
+        scratch.offer_starts(&starts, is_candidate);
         if walk.walk_level(scratch, 0, is_candidate, &mut cost).is_err() {
             return;
         }

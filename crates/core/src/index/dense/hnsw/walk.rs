@@ -25,8 +25,6 @@ pub(in crate::index::dense) enum Measure {
     Plain,
     /// Those by which the links of this slot are chosen. They may be [relative](super::relative).
     Links(Slot),
-    /// Plain ones, but relative ones for vectors below this length.
-    AvoidingShorter(f32),
 }
 
 /// One query in one graph.
@@ -142,10 +140,8 @@ impl<R: Rows> Walk<'_, R> {
 
     #[inline(always)]
     fn make_relative(&self, slots: &[Slot], distances: &mut [f32]) {
-        match self.measure {
-            Measure::Plain => {}
-            Measure::Links(slot) => self.index.make_relative(slot, slots, distances),
-            Measure::AvoidingShorter(length) => self.index.avoid_shorter(length, slots, distances),
+        if let Measure::Links(slot) = self.measure {
+            self.index.make_relative(slot, slots, distances);
         }
     }
 

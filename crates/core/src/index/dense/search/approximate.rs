@@ -5,7 +5,7 @@ use quiver_model::{Metric, Slot};
 use super::few_reads::distance_from;
 use super::{Outcome, Rescoring, Search};
 use crate::distance::CodeBits;
-use crate::index::dense::hnsw::{Ended, Measure, Members, Walk};
+use crate::index::dense::hnsw::{Ended, FirstWalk, Measure, Members, Walk};
 use crate::index::dense::ivf::Probe;
 use crate::index::dense::plan::{Plan, Planner};
 use crate::index::dense::vector_index::Structure;
@@ -33,7 +33,7 @@ impl<R: Rows> Search<'_, R> {
             Structure::Inverted(ivf) => Source::Ivf(Probe::new((index, ivf), pin, (self.numbers, query), stop)),
             Structure::Flat | Structure::Tokens(_) => return self.full_scan(scratch, cost),
         };
-        let (matches, rescored, has_left_short, has_left_crowd) = Default::default();
+        let (matches, rescored, has_looked_further) = Default::default();
         let has_dead_slots = index.repair_len() > 0;
         let mut rings = RingSearch {
             search: self,
@@ -44,8 +44,7 @@ impl<R: Rows> Search<'_, R> {
             ring,
             matches,
             rescored,
-            has_left_short,
-            has_left_crowd,
+            has_looked_further,
             has_dead_slots,
         };
         let mut next = rings.start(scratch, cost)?;
@@ -101,8 +100,7 @@ struct RingSearch<'s, 'a, R: Rows> {
     ring: Ring,
     matches: Option<Members<'s>>,
     rescored: Rescored,
-    has_left_short: bool,
-    has_left_crowd: bool,
+    has_looked_further: bool,
     /// The index had dead slots when the search began. Even after a sweep has removed them, the search may still be among them.
     has_dead_slots: bool,
 }
@@ -168,10 +166,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
     fn search_ring(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Next, Stopped> {
         scratch.pool.reach(self.planner.kept(self.strategy, self.ring));
         let mut ended = self.traverse(scratch, cost)?;
-        if ended == Ended::Nearest && self.look_beyond_short(scratch, cost)? {
-            ended = self.traverse(scratch, cost)?;
-        }
-        if ended == Ended::Nearest && self.look_beyond_crowd(scratch, cost)? {
+        if ended == Ended::Nearest && self.look_further(scratch, cost)? {
             ended = self.traverse(scratch, cost)?;
         }
         match ended {
@@ -290,31 +285,17 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         }
     }
 
-    /// If the hits of the ring are much shorter than the query (see `hnsw::relative`), offers longer vectors to the pool, and
-    /// returns true. A graph search does this at most once.
-    fn look_beyond_short(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<bool, Stopped> {
-        let (search, is_due) = (self.search, !self.has_left_short && self.strategy != Strategy::Scan);
-        let (Source::Graph(walk), true) = (&self.source, is_due) else { return Ok(false) };
-        let counts = (self.ring.end(), self.planner.kept(self.strategy, self.ring));
-        let starts = walk.longer_starts(scratch, |_| length(search.numbers), counts, cost)?;
-        scratch.offer_leaders(&starts, |slot| search.is_eligible(slot));
-        self.has_left_short = !starts.is_empty();
-        Ok(self.has_left_short)
-    }
-
-    /// If the last hits of the ring are a crowd (see `hnsw::crowds`), offers the leaders of other crowds to the pool, and returns
-    /// true. A graph search does this at most once.
-    fn look_beyond_crowd(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<bool, Stopped> {
-        let (search, is_due) = (self.search, !self.has_left_crowd && self.strategy != Strategy::Scan);
+    /// Offers further starts to the pool if the hits of the ring may hide better ones (see `hnsw::second_walk`), and returns whether there were
+    /// any. A graph search does this at most once.
+    fn look_further(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<bool, Stopped> {
+        let (search, is_due) = (self.search, !self.has_looked_further && self.strategy != Strategy::Scan);
         let (Source::Graph(walk), true) = (&self.source, is_due) else { return Ok(false) };
         let scale = if search.index.params.metric == Metric::Dot { length(search.numbers) } else { 1.0 };
-        let ef = self.planner.kept(self.strategy, self.ring);
-        if walk.is_crowded(scratch, (self.ring.end(), ef), scale, cost) {
-            let leaders = walk.leaders(scratch, ef, scale, cost)?;
-            scratch.offer_leaders(&leaders, |slot| search.is_eligible(slot));
-            self.has_left_crowd = true;
-        }
-        Ok(self.has_left_crowd)
+        let first = FirstWalk { hit_count: self.ring.end(), ef: self.planner.kept(self.strategy, self.ring), scale };
+        let starts = walk.further_starts(scratch, first, (|_: &_| length(search.numbers), first.hit_count), cost)?;
+        scratch.offer_starts(&starts, |slot| search.is_eligible(slot));
+        self.has_looked_further = !starts.is_empty();
+        Ok(self.has_looked_further)
     }
 
     /// Compares the candidates of a ring by their vectors, nearest first, until the remaining ones could be among its hits only

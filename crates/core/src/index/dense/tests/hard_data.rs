@@ -389,6 +389,17 @@ fn a_few_vectors_of_less_than_half_the_length_hide_no_others() {
     assert!(lost <= 10, "{lost} of 1,000");
 }
 
+/// The hubs are at the centers of two regions. They are not shorter than the other vectors, and not close enough to each other for a crowd.
+#[test]
+fn hubs_that_are_only_a_little_nearer_to_a_center_hide_no_others() {
+    let mut numbers = Numbers(15);
+    let centers = [scaled(&numbers.direction(256), 1.5), scaled(&numbers.direction(256), 1.5)];
+    let radius = |nth: usize| if nth % 50 < 2 { 0.7 } else { 1.0 };
+    let vectors = Vec::from_iter((0..12_000).map(|nth| numbers.near(&centers[nth % 2], radius(nth))));
+    let lost = lost_count(&mut indexed(Cosine, GRAPH, EF, &vectors), &vectors[11_500..], None);
+    assert!(lost <= 10, "{lost} of 500");
+}
+
 /// Searches miss points all over such a graph, whatever is repaired, and short vectors often have suspects. With the larger spread, links are
 /// chosen by relative distances.
 #[test]
