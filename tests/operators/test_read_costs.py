@@ -4,7 +4,7 @@ import re
 
 import numpy as np
 import pytest
-from deployment import eventually, start
+from deployment import eventually, start, stop
 from graphs import vectors
 from rest_calls import call
 from test_rescoring import fill, search
@@ -95,6 +95,28 @@ def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
     prefetch = [{"query": [0, 0], "limit": 1000}, {"query": [1, 0], "limit": 20}]
     body = {"prefetch": prefetch, "query": {"fusion": "rrf"}, "group_by": "group", "limit": 5, "group_size": 2}
     assert [group["id"] for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("distance", ["Euclid", "Dot"])
+def test_a_graph_of_binary_codes_is_built_without_reading_the_neighbors(site, distance):
+    """Half of the vectors are one tight topic, which single bits cannot tell apart. A restart forgets the codes by which links are chosen."""
+    rng = np.random.default_rng(3)
+    rows = rng.standard_normal((6_000, 32)) @ rng.standard_normal((32, 384))
+    rows[::2] = rows[0] + 0.3 * rows[::2]
+    rows = np.rint(rows / np.linalg.norm(rows, axis=1, keepdims=True) * 10_000).astype(int)
+    node = create(site, rows[:3_000], distance, quantization_config={"binary": {}})
+    assert all_reads(node) <= 4 * 3_000
+    stop(node)
+    start(node)
+    # These take the slots of deleted points.
+    call(node, "POST", "/collections/c/points/delete?wait=true", {"points": list(range(1_000))})
+    for first in range(3_000, 6_000, 500):
+        batch = {"ids": list(range(first, first + 500)), "vectors": rows[first : first + 500].tolist()}
+        call(node, "PUT", "/collections/c/points?wait=true", {"batch": batch})
+        eventually(lambda: call(node, "GET", "/collections/c")["update_queue"]["length"] == 0)
+    assert all_reads(node) <= 10 * len(rows)
+    sample = range(1_000, 6_000, 25)
+    assert sum(search(node, "c", rows[n], limit=1)[0]["id"] != n for n in sample) <= 2
 
 
 def test_bytes_under_cosine_are_not_held_in_memory(site):

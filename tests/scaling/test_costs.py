@@ -23,10 +23,6 @@ BYTES_PER_READ = 512
 FAULTS = {
     r"count_points\.must_not-.*-3": "To subtract from a set of up to 4,096 points, the bitmap library copies it and frees the old one.",
 }
-#: These exceed the tolerance only with some of the graphs that a load may build.
-OCCASIONAL_FAULTS = {
-    r"discover_batch_points\.searches-.*-3": "A discovery reads 1,400 to 3,800 of 10,000 vectors on three shards, and about 60 on one.",
-}
 
 
 class TooCostly(AssertionError):
@@ -43,8 +39,8 @@ def pytest_generate_tests(metafunc):
         for transport, place in combinations:
             label = f"{name}-{transport}-{place}"
             marks = [
-                pytest.mark.xfail(reason=reason, raises=TooCostly, strict=pattern in FAULTS)
-                for pattern, reason in (FAULTS | OCCASIONAL_FAULTS).items()
+                pytest.mark.xfail(reason=reason, raises=TooCostly, strict=True)
+                for pattern, reason in FAULTS.items()
                 if re.fullmatch(pattern, label)
             ]
             runs.append(pytest.param(name, transport, place, id=label, marks=marks))

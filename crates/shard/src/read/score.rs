@@ -22,7 +22,7 @@ use super::Reader;
 use super::examples::{Likely, likely};
 use super::explain::note_search;
 use super::search::{Found, Hit, keep_best, sort_hits};
-use super::shortlist::{SCORED_PER_FOUND, Shortlister};
+use super::shortlist::Shortlister;
 use crate::ReadError;
 use crate::state::replaced::Mark;
 use crate::state::{READ_AHEAD, with_scratch};
@@ -300,7 +300,7 @@ impl Reader {
         let probes = if options.exact { Vec::new() } else { rank.scoring.probes(column) };
         // Each round only appends to the ranking, and the rounds do not depend on `k`. So a longer result begins with a shorter one.
         let (mut ranking, mut count) = (Vec::new(), FIRST_ROUND);
-        while !probes.is_empty() && count <= point_count / SCORED_PER_FOUND / probes.len() {
+        while !probes.is_empty() && count <= points.found_max(point_count) / probes.len() {
             let likely = points.near(&probes, count, options, cost)?;
             let mut hits = best_of(&likely.scores)?;
             hits.retain(|hit| likely.others_max.is_none_or(|max| 0.0 - hit.distance > max));

@@ -16,7 +16,9 @@ use crate::ReadError;
 use crate::state::{READ_AHEAD, State, with_scratch};
 
 /// Finding a point with the index costs about as much as scoring this many in a scan.
-pub(super) const SCORED_PER_FOUND: usize = 16;
+const SCORED_PER_FOUND: usize = 16;
+/// A scan reads every vector if they are not in memory, whereas a search reads at most those that it finds.
+const READ_PER_FOUND: usize = 4;
 /// A search for at least this many points skips rescoring, because scoring reads their vectors anyway.
 const ESTIMATED_MIN: usize = 64;
 /// Such a search divides its hit count by this, and leaves that many of its last hits out of the bound on the remaining points.
@@ -40,6 +42,12 @@ pub(super) struct Shortlister<'a> {
 }
 
 impl Shortlister<'_> {
+    /// Returns how many points the index can find before a scan of all would have been cheaper.
+    pub(super) fn found_max(&self, point_count: usize) -> usize {
+        let is_evicted = self.column.dense().is_some_and(|index| index.is_evicted());
+        point_count / if is_evicted { READ_PER_FOUND } else { SCORED_PER_FOUND }
+    }
+
     /// Returns the `count` nearest points of each probe, except some that cannot score higher than the bound on all other points.
     pub(super) fn near(
         &self,

@@ -94,6 +94,8 @@ thread_local! {
 /// One row to be turned into a query.
 struct Expanding<'a> {
     codes: &'a Codes,
+    /// The kernel that knows the layout of the row.
+    source: &'a CodeDistances,
     row: Code<'a>,
     buffer: &'a mut CodeBuffer,
 }
@@ -213,6 +215,13 @@ impl Codes {
         self.store(slot, &buffer.row[..self.walk_bytes()]);
     }
 
+    /// As [`Codes::write`], for a code of one part whose arena has room for it. Nobody may read that code yet.
+    pub(in crate::index) fn write_expected(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
+        widest(Encoding { codes: self, vector, purpose: Purpose::Row, buffer });
+        // SAFETY: readers of an earlier generation of the slot have dropped their pins, and those of this one wait for the code.
+        unsafe { self.rows.write_expected(slot.0, &buffer.row) };
+    }
+
     /// As [`Codes::write`], of a code that is known, or of its first part.
     pub(in crate::index) fn store(&self, slot: Slot, code: &[u8]) {
         let (first, second) = code.split_at(self.walk_bytes());
@@ -286,7 +295,18 @@ impl Codes {
 
     /// Returns what [`Codes::code_query`] would for the vector of a code, without reading and rotating that vector.
     pub(in crate::index) fn row_as_query<'a>(&self, row: Code<'_>, buffer: &'a mut CodeBuffer) -> CodeQuery<'a> {
-        widest(Expanding { codes: self, row, buffer });
+        widest(Expanding { codes: self, source: &self.kernel, row, buffer });
+        CodeQuery::Coarse(&buffer.row)
+    }
+
+    /// As [`Codes::row_as_query`], for the code that a slot has in `other`, which has the same center.
+    pub(in crate::index) fn other_row_as_query<'a>(
+        &self,
+        other: &Codes,
+        (pin, slot): (&Pin<'_>, Slot),
+        buffer: &'a mut CodeBuffer,
+    ) -> CodeQuery<'a> {
+        widest(Expanding { codes: self, source: &other.kernel, row: other.stored(pin, slot), buffer });
         CodeQuery::Coarse(&buffer.row)
     }
 
@@ -408,9 +428,9 @@ impl Loop for Expanding<'_> {
 
     #[inline(always)]
     fn run(self) {
-        let Expanding { codes, row, buffer } = self;
+        let Expanding { codes, source, row, buffer } = self;
         buffer.z.resize(codes.dim, 0);
-        let terms = codes.kernel.read_components(row, &mut buffer.z);
+        let terms = source.read_components(row, &mut buffer.z);
         codes.kernel.write_query(&buffer.z, terms, &mut buffer.row);
     }
 }

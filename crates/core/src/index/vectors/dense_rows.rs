@@ -13,6 +13,7 @@ use quiver_paging::pager::{Arena, Cell, IndexFiles, Part, SCORED_AT_ONCE, Segmen
 use quiver_paging::slots::{Pin, Slots, Unused};
 
 use super::cache::{Copies, VectorCache, VectorSource};
+use super::link_codes::LinkCodes;
 use super::memory::IndexMemory;
 use super::norms::Norms;
 use super::params::IndexParams;
@@ -32,6 +33,8 @@ pub struct DenseRows {
     pub(in crate::index) kernel: Distances,
     vectors: Vectors,
     codes: Option<Codes>,
+    /// Only for a graph with 1-bit codes.
+    pub(super) link_codes: Option<Box<LinkCodes>>,
     /// Checksums, in memory, of vectors that may be in files or in the storage. 0 stands for an unknown one.
     checksums: Option<Arena<AtomicU32>>,
     /// Only under Dot.
@@ -61,6 +64,8 @@ pub enum DenseQuery<'a> {
     Halves(&'a [f16]),
     /// To be compared with codes.
     Code(CodeQuery<'a>),
+    /// The [link code](super::link_codes) of this slot.
+    LinkCode(Slot),
 }
 
 impl DenseRows {
@@ -118,6 +123,7 @@ impl DenseRows {
     /// Announces that the rows below `end` will be loaded in any order.
     pub(super) fn expect_rows(&self, end: usize) {
         self.codes().iter().flat_map(|codes| codes.arenas()).for_each(|arena| arena.reserve(end as u32 - 1));
+        self.link_codes.iter().for_each(|links| links.forget(Slot(end as u32 - 1)));
         match &self.vectors {
             Vectors::Numbers(vectors) if !self.has_codes() => vectors.expect(end),
             Vectors::Halves(vectors) if !self.has_codes() => vectors.expect(end),
@@ -208,8 +214,11 @@ impl DenseRows {
 
     /// Encodes a vector that gets no copy, which spares reading it again. Returns whether it has.
     pub(in crate::index) fn encode_if_evicted(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) -> bool {
-        let codes = self.codes().filter(|codes| codes.has_center() && self.is_evicted());
-        codes.map(|codes| codes.write_first_part(slot, vector, buffer)).is_some()
+        let codes = self.codes().filter(|_| self.is_evicted());
+        let Some((codes, center)) = codes.and_then(|codes| Some((codes, codes.center()?))) else { return false };
+        codes.write_first_part(slot, vector, buffer);
+        self.link_codes.iter().for_each(|links| links.add(slot, vector, center));
+        true
     }
 
     /// Gives a dead slot the code of an encoded one, if the vectors are evicted. Returns whether it has.
@@ -306,6 +315,7 @@ impl DenseRows {
             (DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(slot), .. })), _) => {
                 self.score_between_stored(slot, slots, out)
             }
+            (DenseQuery::LinkCode(slot), _) => self.score_link_codes(pin, slot, slots, out),
             (DenseQuery::Code(code), Some(codes)) => codes.estimate(pin, code, slots, out),
             (DenseQuery::Code(_), None) => unreachable!("a code is made by codes"),
             _ if self.has_copies(slots) => self.score_copies(pin, query, slots, out),
@@ -358,7 +368,7 @@ impl DenseRows {
                 match query {
                     DenseQuery::Numbers(query) => of_query.copy_from_slice(&query[from..from + len]),
                     DenseQuery::Halves(query) => query[from..from + len].convert_to_f32_slice(of_query),
-                    DenseQuery::Code(_) => unreachable!("codes are compared with codes"),
+                    DenseQuery::Code(_) | DenseQuery::LinkCode(_) => unreachable!("codes are compared with codes"),
                 }
                 for (buffer, slot) in of_rows.iter_mut().zip(slots) {
                     self.decode(pin, *slot, from, &mut buffer[..len]);
@@ -390,7 +400,17 @@ impl Rows for DenseRows {
         let is_byte_metric = matches!(metric, Metric::Euclid | Metric::Dot);
         if storage.datatype == Datatype::Uint8 && is_byte_metric && dim <= I32_SUM_DIM_MAX {
             let codes = Some(Codes::of_bytes(dim, metric, files));
-            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms, spread, cache: None };
+            let rows = DenseRows {
+                dim,
+                kernel,
+                vectors: Vectors::Codes,
+                codes,
+                link_codes: None,
+                checksums,
+                norms,
+                spread,
+                cache: None,
+            };
             rows.keep_on_disk(storage);
             return rows;
         }
@@ -403,7 +423,9 @@ impl Rows for DenseRows {
             _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
         };
         let codes = is_coded.then(|| Codes::new(dim, metric, storage.code_bits(), files));
-        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms, spread, cache: None };
+        let needs_link_codes = is_coded && storage.codes == CodeBits::One && !storage.is_inverted;
+        let link_codes = files.filter(|_| needs_link_codes).map(|files| Box::new(LinkCodes::new(dim, metric, files)));
+        let rows = DenseRows { dim, kernel, vectors, codes, link_codes, checksums, norms, spread, cache: None };
         rows.keep_on_disk(storage.with_implied_placement(is_coded));
         rows
     }
@@ -436,6 +458,7 @@ impl Rows for DenseRows {
             // A damaged link may lead here before the slot is encoded.
             codes.arenas().for_each(|arena| arena.reserve(slot.0));
         }
+        self.link_codes.iter().for_each(|links| links.forget(slot));
         if self.checksums.is_some() {
             self.set_checksum(slot, checksum(vector));
         }
@@ -527,6 +550,7 @@ impl Rows for DenseRows {
         });
         match code {
             Some(code) => DenseQuery::Code(CodeQuery::Row(code)),
+            None if self.link_codes_for(slot).is_some() => DenseQuery::LinkCode(slot),
             None => self.stored_query(pin, slot),
         }
     }
@@ -540,6 +564,7 @@ impl Rows for DenseRows {
         let codes = self.codes.as_ref().filter(|codes| codes.is_coarse() && !codes.is_too_coarse(slot))?;
         Some(DenseQuery::Code(match self.slot_query(pin, slot) {
             DenseQuery::Code(CodeQuery::Row(row)) if row.stands_for.is_none() => codes.row_as_query(row, buffer),
+            DenseQuery::LinkCode(_) => codes.other_row_as_query(self.link_codes_for(slot)?, (pin, slot), buffer),
             _ => codes.code_query(&self.read(pin, slot).ok()?, buffer),
         }))
     }
@@ -635,6 +660,7 @@ impl Rows for DenseRows {
             Vectors::Codes => {}
         }
         self.codes.iter().flat_map(Codes::arenas).for_each(|arena| arena.release(unused));
+        self.link_codes.iter().for_each(|links| links.release(unused));
         self.cache.iter().for_each(|cache| cache.shrink_to(unused.first()));
         self.checksums.iter().for_each(|checksums| checksums.release(unused));
         self.norms.iter().for_each(|norms| norms.release(unused));
@@ -646,7 +672,11 @@ impl Rows for DenseRows {
             Usage { file_bytes: self.cache.as_ref().map_or(0, |cache| cache.stored_bytes()), ..Usage::default() };
         IndexMemory {
             vectors: self.vector_segments().usage() + stored,
-            codes: self.code_segments().map(Segments::usage).sum(),
+            codes: self
+                .code_segments()
+                .map(Segments::usage)
+                .chain(self.link_codes.as_deref().map(LinkCodes::usage))
+                .sum(),
             slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default()
                 + self.norms.as_ref().map(Norms::usage).unwrap_or_default()
                 + self.spread.as_ref().map(Spread::usage).unwrap_or_default(),

@@ -3,10 +3,11 @@
 //! `params` and `storage` configure a store, and `memory` reports its size. `rows` defines the interface, which `dense_rows` and
 //! `multi_rows` implement. `norms` and `spread` track the lengths of vectors, and `originals` keeps unscaled copies.
 //! `cache` tracks which dense vectors are in memory, and `stored` reads the others from the storage of their shard.
-//! `remembered` keeps a search from doing that twice.
+//! `remembered` keeps a search from doing that twice, and `link_codes` keeps insertions from doing it for their candidates.
 
 mod cache;
 mod dense_rows;
+mod link_codes;
 mod memory;
 mod multi_rows;
 mod norms;

@@ -150,7 +150,11 @@ impl<R: Rows> VectorIndex<R> {
         let coarse = if needs_walk { self.rows.coarse_slot_query(pin, slot, &mut buffer) } else { None };
         let walk =
             Walk { index: self, graph, pin, query: coarse.unwrap_or(fine), measure: Measure::Links(slot), stop: &stop };
-        let chosen = self.walk_to_neighbors(&walk, scratch, slot, (coarse.map(|_| fine), found));
+        let mut chosen = self.walk_to_neighbors(&walk, scratch, slot, (coarse.map(|_| fine), found));
+        // Where single bits mislead, link codes are usually precise enough.
+        if chosen.is_err() && self.has_link_code(slot) {
+            chosen = self.walk_to_neighbors(&Walk { query: fine, ..walk }, scratch, slot, (None, None));
+        }
         scratch.code = buffer;
         chosen
     }
@@ -192,11 +196,7 @@ impl<R: Rows> VectorIndex<R> {
             }
             let mut chosen = std::mem::take(&mut scratch.chosen[level]);
             chosen.clear();
-            if let Some(error) = self.four_bit_error(walk.pin, slot) {
-                self.check_separation(walk.pin, slot, scratch.pool.sorted(), error)?;
-            } else {
-                self.check_and_refine(walk, scratch, slot, fine)?;
-            }
+            self.check_and_refine(walk, scratch, slot, fine)?;
             let candidates: Vec<Candidate> =
                 scratch.pool.sorted().iter().filter(|candidate| candidate.is_eligible()).copied().collect();
             // On level 0 the paper takes m of the 2 m a row holds. Taking all that are diverse costs a sixth more
@@ -217,10 +217,15 @@ impl<R: Rows> VectorIndex<R> {
         slot: Slot,
         fine: Option<R::Query<'a>>,
     ) -> Result<(), CodesMislead> {
-        if let Some(fine) = fine {
+        let error = self.four_bit_error(walk.pin, slot);
+        // If a walk has compared the four bits by which links are chosen, there is nothing finer.
+        if let Some(fine) = fine.filter(|_| error.is_none() || self.has_link_code(slot)) {
             // Whether the walk found the region, then whether its nearest slots can be told apart.
             self.check_estimates(walk.pin, scratch, slot, scratch.pool.sorted().len() / CHECKED)?;
             self.refine(&Walk { query: fine, ..*walk }, scratch);
+        }
+        if let Some(error) = error {
+            return self.check_separation(walk.pin, slot, scratch.pool.sorted(), error);
         }
         if self.are_clearly_apart(walk.pin, slot, scratch.pool.sorted()) {
             return Ok(());
@@ -230,9 +235,14 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Returns the typical error of the slot's distances if its links are chosen by 4 bits, because nothing more precise is in memory.
     fn four_bit_error(&self, pin: &Pin<'_>, slot: Slot) -> Option<f32> {
-        let codes = self.rows.dense().filter(|rows| rows.is_evicted())?.codes()?;
+        let rows = self.rows.dense().filter(|rows| rows.is_evicted())?;
+        let codes = rows.link_codes_for(slot).or(rows.codes())?;
         let row = codes.coarse_row(pin, slot).filter(|row| codes.kernel().has_four_bits(*row))?;
         Some(codes.kernel().four_bit_error(row))
+    }
+
+    fn has_link_code(&self, slot: Slot) -> bool {
+        self.rows.dense().is_some_and(|rows| rows.link_codes_for(slot).is_some())
     }
 
     /// Fails if even the farthest candidate is only a few errors away from the slot. This reads no vector. Errors that merely reorder
@@ -371,9 +381,9 @@ impl<R: Rows> VectorIndex<R> {
         let sample: Vec<Candidate> = pool.sorted().iter().step_by(every.max(1)).take(CHECKED).copied().collect();
         fresh.clear();
         fresh.extend(sample.iter().map(|candidate| candidate.slot()));
-        // Whole codes are usually precise enough to judge their upper halves, and they are needed next anyway.
-        let reference =
-            if self.are_clearly_apart(pin, slot, &sample) { self.rows.slot_query(pin, slot) } else { exact };
+        // Whole codes are usually precise enough to judge their upper halves, as link codes are for single bits, and they are needed next anyway.
+        let is_enough = self.has_link_code(slot) || self.are_clearly_apart(pin, slot, &sample);
+        let reference = if is_enough { self.rows.slot_query(pin, slot) } else { exact };
         self.score(pin, reference, fresh, distances);
         self.make_relative(slot, fresh, distances);
         let mut errors = Errors::default();
