@@ -13,9 +13,9 @@ COUNT = 12_000
 ROWS = vectors(COUNT, 1)
 
 
-def create(site, rows, distance="Euclid", **more):
+def create(site, rows, distance="Euclid", graph=(8, 32), **more):
     start(node := site.node())
-    index = {"m": 8, "ef_construct": 32, "full_scan_threshold": 10}
+    index = {"m": graph[0], "ef_construct": graph[1], "full_scan_threshold": 10}
     config = {"size": rows.shape[1], "distance": distance, "on_disk": True} | more
     call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": index})
     fill(node, "c", rows, payload=lambda n: {"group": n % 5, "pair": n // 2})
@@ -131,14 +131,15 @@ def test_bytes_under_cosine_are_not_held_in_memory(site):
         assert (hit["id"], hit["score"], hit["vector"]) == (7, pytest.approx(1), (factor * rows[7]).tolist())
 
 
-@pytest.mark.parametrize(("cosine", "reads_max"), [(0.92, 140), (0.995, 500)])
-def test_near_duplicates_are_searched_again_by_their_vectors_only_if_their_order_was_poor(site, cosine, reads_max):
-    """Groups of 250 have this cosine among themselves. The last rows are the queries."""
+@pytest.mark.parametrize(("dimensions", "graph"), [(128, (8, 32)), (384, (16, 100))])
+@pytest.mark.parametrize(("cosine", "reads_max"), [(0.92, 100), (0.995, 500)])
+def test_near_duplicates_are_searched_again_by_their_vectors_only_if_their_order_was_poor(site, dimensions, graph, cosine, reads_max):
+    """Groups of 250 have this cosine among themselves. The last rows are the queries. The larger graph costs more than a scan."""
     rng = np.random.default_rng(0)
-    centers, noise = rng.standard_normal((16, 128)), rng.standard_normal((4_100, 128))
+    centers, noise = rng.standard_normal((16, dimensions)), rng.standard_normal((4_100, dimensions))
     rows = (centers[np.arange(4_100) % 16] * cosine**0.5 + noise * (1 - cosine) ** 0.5).astype(np.float32)
     rows, queries = rows[:4_000], rows[4_000:]
-    node = create(site, rows)
+    node = create(site, rows, graph=graph)
     found, reads = with_reads(node, lambda: [{hit["id"] for hit in search(node, "c", query)} for query in queries])
     best = [set(np.argsort(np.square(rows - query).sum(1))[:10].tolist()) for query in queries]
     assert sum(len(hits & expected) for hits, expected in zip(found, best, strict=True)) >= 950

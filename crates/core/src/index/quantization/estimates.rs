@@ -14,6 +14,7 @@ const COUNT_MIN: u32 = 8;
 pub(in crate::index) struct Errors {
     errors: Spread,
     distances: Spread,
+    estimates: Spread,
     /// The smallest distances in ascending order, each with its error.
     nearest: [(f32, f32); COPIES_MAX + 1],
     /// The first estimate and its distance, and whether any other one differs from these.
@@ -50,6 +51,7 @@ impl Errors {
         }
         self.errors.add(error);
         self.distances.add(distance);
+        self.estimates.add(estimate);
         let first = *self.first.get_or_insert((estimate, distance));
         self.estimates_vary |= estimate != first.0;
         self.distances_vary |= distance != first.1;
@@ -76,30 +78,52 @@ impl Errors {
     /// in common changes no order. Also fails if only the distances vary: all vectors have the same code if they lie very far
     /// from the center.
     pub(in crate::index) fn check(&self, share: f64) -> Result<(), CodesMislead> {
-        let (errors, distances) = self.without_copies().unwrap_or((self.errors, self.distances));
+        let [errors, distances, _] = self.spreads();
         let only_distances_vary = self.distances_vary && !self.estimates_vary;
         let are_misleading = only_distances_vary || errors.deviation() > share * distances.deviation();
         if self.errors.count >= COUNT_MIN && are_misleading { Err(CodesMislead) } else { Ok(()) }
     }
 
-    /// Returns the errors and the distances without the nearest vectors, if those are far nearer than all others. The stored copy of a query
+    /// Returns whether a candidate with this estimate is farther than `limit` by this many standard deviations, although the errors are large.
+    /// It fits a line to the distances so far, which also allows for the first candidates being those that were underestimated most.
+    pub(in crate::index) fn predicts_beyond(&self, estimate: f32, limit: f32, deviations: f64) -> bool {
+        const FITTED_MIN: usize = 32;
+        /// With smaller errors, the [margin](Errors::margin) costs few reads.
+        const SHARE_MIN: f64 = 0.5;
+        if self.count() < FITTED_MIN || self.check(SHARE_MIN).is_ok() {
+            return false;
+        }
+        let [errors, distances, estimates] = self.spreads();
+        let [of_errors, of_distances, of_estimates] = [errors, distances, estimates].map(|of| of.deviation().powi(2));
+        let covariance = (of_estimates + of_distances - of_errors) / 2.0;
+        let slope = covariance / of_estimates;
+        let predicted = distances.mean() + slope.min(1.0) * (f64::from(estimate) - estimates.mean());
+        slope > 0.0 && predicted - f64::from(limit) > deviations * (of_distances - slope * covariance).max(0.0).sqrt()
+    }
+
+    fn spreads(&self) -> [Spread; 3] {
+        self.without_copies().unwrap_or([self.errors, self.distances, self.estimates])
+    }
+
+    /// Returns the errors, the distances and the estimates without the nearest vectors, if those are far nearer than all others. The stored copy of a query
     /// would otherwise make the distances seem to vary much more than the errors.
-    fn without_copies(&self) -> Option<(Spread, Spread)> {
+    fn without_copies(&self) -> Option<[Spread; 3]> {
         const GAP_DEVIATIONS: f64 = 3.0;
         const ROUNDING: f32 = 1e-5;
         // The others must be the large majority, or else they may lie close together by chance.
         let count_max = self.count().saturating_sub(COUNT_MIN as usize).min(self.count() / 4).min(COPIES_MAX);
         let gaps = (1..=count_max).map(|count| (self.nearest[count].0 - self.nearest[count - 1].0, count));
         let (gap, count) = gaps.reduce(|widest, next| if next.0 > widest.0 { next } else { widest })?;
-        let (mut errors, mut distances) = (self.errors, self.distances);
+        let [mut errors, mut distances, mut estimates] = [self.errors, self.distances, self.estimates];
         for &(distance, error) in &self.nearest[..count] {
             errors.remove(error);
             distances.remove(distance);
+            estimates.remove(distance + error);
         }
         let deviation = distances.deviation();
         // Equal distances have no order to lose, and their sums differ only by rounding.
         let vary = deviation > f64::from(gap * ROUNDING);
-        (vary && f64::from(gap) > GAP_DEVIATIONS * deviation).then_some((errors, distances))
+        (vary && f64::from(gap) > GAP_DEVIATIONS * deviation).then_some([errors, distances, estimates])
     }
 }
 
@@ -117,6 +141,10 @@ impl Spread {
         self.count -= 1;
         self.sum -= x;
         self.square_sum -= x * x;
+    }
+
+    fn mean(&self) -> f64 {
+        self.sum / f64::from(self.count.max(1))
     }
 
     fn deviation(&self) -> f64 {

@@ -331,16 +331,6 @@ impl Pool {
         Some(first)
     }
 
-    /// Returns the mean position of these hits among the candidates up to the last one that was taken. It is 0.5 for a random order.
-    pub(in crate::index) fn mean_position(&self, hits: &[Candidate]) -> Option<f64> {
-        let mut slots: Vec<Slot> = hits.iter().map(|hit| hit.slot()).collect();
-        slots.sort_unstable();
-        let taken = self.sorted.get(..=self.take_from)?;
-        let found = taken.iter().enumerate().filter(|(_, candidate)| slots.binary_search(&candidate.slot()).is_ok());
-        let (count, sum) = found.fold((0, 0), |(count, sum), (position, _)| (count + 1, sum + position));
-        (count * 2 > hits.len()).then(|| sum as f64 / (count * taken.len()) as f64)
-    }
-
     /// The candidates that `expand` would return now, at most `count`.
     #[inline]
     pub(in crate::index) fn upcoming(&self, count: usize) -> impl Iterator<Item = Slot> {

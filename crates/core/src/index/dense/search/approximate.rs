@@ -48,14 +48,17 @@ impl<R: Rows> Search<'_, R> {
             has_dead_slots,
         };
         let mut next = rings.start(scratch, cost)?;
-        loop {
+        let have_codes_misled = loop {
             next = match next {
                 Next::Ring => rings.search_ring(scratch, cost)?,
                 Next::QuantizedScan(reason) => rings.switch_to_scan(reason, scratch, cost)?,
-                Next::FullScan => return self.full_scan(scratch, cost),
+                Next::FullScan => break self.have_codes_misled,
+                Next::ScanAfterCodesMisled => break true,
                 Next::End(outcome) => return Ok(outcome),
             };
-        }
+        };
+        drop(rings);
+        Search { have_codes_misled, ..*self }.exact_scan(scratch, buffer, cost)
     }
 
     /// Under Dot, links and lists lead to long vectors. If even a hit has a negative product with the query, much shorter vectors are
@@ -85,6 +88,7 @@ enum Next {
     Ring,
     QuantizedScan(Reason),
     FullScan,
+    ScanAfterCodesMisled,
     End(Outcome),
 }
 
@@ -181,7 +185,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             Err(CodesMislead) if self.strategy != Strategy::Scan => Next::End(Outcome::NeedsOriginalVectors),
             Err(CodesMislead) => {
                 self.planner.record(Plan::scan(Reason::CodesMislead), self.ring, cost);
-                Next::FullScan
+                Next::ScanAfterCodesMisled
             }
         })
     }
@@ -306,7 +310,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         const ERRORS_MIN: usize = 11;
         /// A candidate is ruled out by a threshold if its estimate is this many standard deviations beyond it.
         const DEVIATIONS: f32 = 3.5;
-        const EARLY_POSITION: f64 = 0.2;
+        /// Rescoring ends if the next candidate is predicted to be this many standard deviations beyond the last hit.
+        const DEVIATIONS_TO_END: f64 = 2.6;
+        /// After the last candidate, this is enough, because the alternative is to repeat the search with the vectors.
+        const DEVIATIONS_AT_LAST: f64 = 2.0;
         let Scratch { pool, nearest, fresh, distances, ranking, deferred, .. } = scratch;
         let RingSearch { search, ref planner, ring, ref mut rescored, .. } = *self;
         let by_codes = planner.has_codes() && !search.params.codes.rescores;
@@ -325,6 +332,13 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         };
         let is_costly = search.index.rows.has_files();
         let mut unwanted = search.rescoring.unwanted();
+        let bits = search.index.rows.dense().and_then(|rows| rows.codes()).map(|codes| codes.bits());
+        // Reads from a disk are worth a small risk. The errors of single bits are always large, so the risk would not be rare.
+        let may_predict = is_costly && by_vectors && unwanted.is_none() && bits != Some(CodeBits::One);
+        let is_predicted = |errors: &Errors, candidate: Candidate, worst: Option<f32>, deviations| {
+            may_predict && worst.is_some_and(|worst| errors.predicts_beyond(candidate.distance(), worst, deviations))
+        };
+        let mut last = None;
         while let Some(next) = pool.first() {
             // Candidates that the caller does not want are not compared, so they show nothing about the errors.
             let may_end = rescored.count >= count_min && (unwanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
@@ -338,7 +352,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             };
             let worst = nearest.worst().filter(|_| may_end);
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
-            if is_beyond(next) {
+            if is_beyond(next) || is_predicted(&rescored.errors, next, worst, DEVIATIONS_TO_END) {
                 return Ok(());
             }
             let mut estimates = [0.0; BATCH];
@@ -348,6 +362,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 && !(is_costly && pool.first().is_some_and(is_beyond))
                 && let Some(candidate) = pool.take()
             {
+                last = Some(candidate);
                 if ranking.has(candidate.slot()) {
                     continue;
                 }
@@ -388,10 +403,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         }
         // All were rescored, so slots that were not kept may be as near. If few were kept per result, that is expected, but the errors
         // should still explain only a part of the differences. If they explain all, the share is about 1.
-        let share = match search.index.rows.dense().and_then(|rows| rows.codes()) {
+        let share = match bits {
             _ if rescored.count >= PER_HIT * ring.end() => 0.5,
             // On ordinary embeddings, one search in six has more than 0.7 with single bits.
-            Some(codes) if codes.bits() == CodeBits::One => 1.0,
+            Some(CodeBits::One) => 1.0,
             _ => 0.7,
         };
         if rescored.errors.check(share).is_ok() {
@@ -409,8 +424,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             cost.rescored += fresh.len() as u64;
             return rescored.errors.check(share);
         }
-        // The hits show directly how good the order was. If they came early, few can be behind the last candidate, and reading more is a waste.
-        let came_early = is_costly && pool.mean_position(nearest.finish()).is_some_and(|mean| mean < EARLY_POSITION);
-        if came_early { Ok(()) } else { Err(CodesMislead) }
+        if last.is_some_and(|last| is_predicted(&rescored.errors, last, nearest.worst(), DEVIATIONS_AT_LAST)) {
+            Ok(())
+        } else {
+            Err(CodesMislead)
+        }
     }
 }

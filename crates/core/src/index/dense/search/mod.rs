@@ -94,6 +94,7 @@ impl<R: Rows> VectorIndex<R> {
             is_scanned: must_scan || self.is_scanned(eligible),
             are_members_far: false,
             is_widened: false,
+            have_codes_misled: false,
         };
         let found = search.run(scratch);
         scratch.query = buffer;
@@ -142,6 +143,8 @@ struct Search<'a, R: Rows> {
     are_members_far: bool,
     /// The search has raised its `ef`, because the quantized vectors could not order so few candidates.
     is_widened: bool,
+    /// The quantized vectors have turned out to be too imprecise to order the candidates.
+    have_codes_misled: bool,
 }
 
 /// The result of running one plan.
@@ -192,7 +195,7 @@ impl<R: Rows> Search<'_, R> {
                 }
                 Ok(Outcome::ShortVectorsAreBest) => self.is_scanned = true,
                 Ok(Outcome::NeedsOriginalVectors) => {
-                    self.params.codes.is_ignored = true;
+                    (self.params.codes.is_ignored, self.have_codes_misled) = (true, true);
                     quantized_cost = Some(std::mem::take(cost));
                 }
                 outcome => break outcome,
@@ -213,7 +216,7 @@ impl<R: Rows> Search<'_, R> {
         let plan = planner.choose(ring);
         planner.record(plan, ring, cost);
         match planner.method(plan) {
-            Method::FullScan => self.full_scan(scratch, cost),
+            Method::FullScan => self.exact_scan(scratch, buffer, cost),
             Method::PrunedScan => self.pruned_scan(scratch, buffer, cost),
             Method::Approximate => self.approximate(plan.strategy, ring, scratch, buffer, cost),
         }

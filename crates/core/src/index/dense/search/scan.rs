@@ -20,6 +20,20 @@ enum Range {
 }
 
 impl<R: Rows> Search<'_, R> {
+    /// Ranks the true nearest vectors. Codes that cannot order a group of near-duplicates still rule out the other groups, which saves reads.
+    pub(super) fn exact_scan(
+        &self,
+        scratch: &mut Scratch,
+        buffer: &mut CodeBuffer,
+        cost: &mut Cost,
+    ) -> Result<Outcome, Stopped> {
+        if self.have_codes_misled && self.reads_from_storage() {
+            self.pruned_scan(scratch, buffer, cost)
+        } else {
+            self.full_scan(scratch, cost)
+        }
+    }
+
     /// Ranks the true nearest vectors by comparing all of them.
     pub(super) fn full_scan(&self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Outcome, Stopped> {
         scratch.ranking.restart();
