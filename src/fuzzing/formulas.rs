@@ -1,7 +1,7 @@
 //! Formulas: from JSON to a score.
 
 use quiver_api as api;
-use quiver_engine::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
+use quiver_engine::{Candidate, CompiledFormula, PrefetchScores, payload_keys};
 use quiver_model::formula::{Expression, Formula};
 use quiver_model::{Condition, Filter, Payload, PointId};
 use quiver_payload::filter::{CompiledFilter, PointView};
@@ -16,7 +16,7 @@ pub fn formulas(data: &[u8]) {
     let answer = value(&formula, &payload);
     assert_eq!(value(&formula, &payload), answer, "evaluated twice");
     assert!(answer.is_none_or(f32::is_finite), "a score is finite");
-    if !needs_payload(&formula.expression) {
+    if payload_keys(&formula.expression).is_empty() && formula.expression.conditions().is_empty() {
         assert_eq!(value(&formula, &Payload::default()), answer, "it does not need the payload");
     }
     // Equivalent formulas give the same score. A product of 0 is never negative.

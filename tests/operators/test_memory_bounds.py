@@ -6,6 +6,7 @@ import pathlib
 import random
 import re
 import string
+import time
 
 import pytest
 from deployment import eventually, kill, start, stop
@@ -160,3 +161,83 @@ def test_an_index_of_a_payload_that_repeats_a_few_keywords(site):
     with takes_at_most(node, 100):
         call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "key": "items[]", "payload": {"tags": ["a", "b"] * 5_000}})
     assert count(node, {"key": "items[].tags", "match": {"value": "b"}}) == 1
+
+
+def test_an_index_of_a_payload_with_very_many_short_texts(site):
+    node = create(site, 1, {"items": [{}] * 400})
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "items[].tags", "field_schema": "text"})
+    with takes_at_most(node, 150):
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "key": "items[]", "payload": {"tags": ["a", "b"] * 2_500}})
+    assert [count(node, {"key": "items[].tags", "match": match}) for match in ({"text": "a b"}, {"phrase": "a b"})] == [1, 0]
+
+
+def test_a_change_of_a_payload_with_very_many_keys(site):
+    payload = {f"{n:x}": 0 for n in range(600_000)}
+    node = create(site, 1, payload)
+    stop(node)
+    start(node)
+    with takes_at_most(node, 60):
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"1": 1, "new": 2}})
+    assert call(node, "GET", f"{POINTS}/0")["payload"] == payload | {"1": 1, "new": 2}
+
+
+@pytest.mark.parametrize("kind", ["delete", "set"])
+def test_removing_many_keys_from_many_elements_does_not_take_their_product(site, kind):
+    node, keys = create(site, 1, {"items": [{"k1": 1, "kept": 1}] * 100_000}), [f"k{n}" for n in range(50_000)]
+    path, change = {
+        "delete": ("/delete", {"keys": [f"items[].{key}" for key in keys]}),
+        "set": ("", {"key": "items[]", "payload": dict.fromkeys(keys)}),
+    }[kind]
+    assert call(node, "POST", f"{POINTS}/payload{path}?wait=true&timeout=20", change | {"points": [0]})["status"] == "completed"
+    assert call(node, "GET", f"{POINTS}/0")["payload"] == {"items": [{"kept": 1}] * 100_000}
+
+
+@pytest.mark.parametrize("how", ["copy", "snapshot"])
+def test_copying_points_does_not_parse_their_payloads(site, how):
+    payload, point_count = {"copy": ({"items": [{"a": 1}] * 1_250}, 600), "snapshot": ({"items": [{"a": 1}] * 200_000}, 3)}[how]
+    node = create(site, point_count, payload)
+    stop(node)
+    start(node)
+    with takes_at_most(node, 120):
+        if how == "copy":
+            call(node, "PUT", "/collections/d", {"init_from": {"collection": "c"}})
+        else:
+            name = call(node, "POST", "/collections/c/snapshots")["name"]
+            call(node, "PUT", "/collections/d/snapshots/recover", {"location": f"c/{name}"})
+    copied = call(node, "POST", "/collections/d/points/scroll", {"limit": 1_000})["points"]
+    assert [point["payload"] for point in copied] == [payload] * point_count
+
+
+def test_reading_a_small_key_of_large_payloads(site):
+    node = create(site, 64, {"number": 1, "text": "x" * 4_000_000})
+    for read, expected in [
+        (lambda: len(call(node, "POST", f"{POINTS}/scroll", {"limit": 64, "with_payload": ["number"]})["points"]), 64),
+        (lambda: count(node, {"key": "number", "match": {"value": 1}}), 64),
+    ]:
+        stop(node)
+        start(node)
+        with takes_at_most(node, 200):
+            assert read() == expected
+
+
+def test_a_formula_parses_only_its_keys(site):
+    node = create(site, 1, {"price": 7, "items": [{}] * 300})
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "key": "items[]", "payload": {"list": [{"a": 1}] * 1_000}})
+    with takes_at_most(node, 50):
+        assert call(node, "POST", f"{POINTS}/query", {"prefetch": {}, "query": {"formula": "price"}})["points"][0]["score"] == 7
+
+
+def test_a_long_selector_on_many_shards(site):
+    node = create(site, 500, {"k1": 1, "other": 2}, shard_number=32)
+    with takes_at_most(node, 100):
+        points = call(node, "POST", f"{POINTS}/scroll", {"limit": 100, "with_payload": [f"k{n}" for n in range(100_000)]})["points"]
+    assert [point["payload"] for point in points] == [{"k1": 1}] * 100
+
+
+def test_a_timeout_ends_the_weighing_of_feedback(site):
+    node, examples = create(site, 3), [{"example": 2, "score": n} for n in range(200_000)]
+    feedback = {"target": 1, "feedback": examples, "strategy": {"naive": {"a": 1, "b": 0.5, "c": 1}}}
+    started = time.monotonic()
+    with pytest.raises(Refused) as refusal:
+        call(node, "POST", f"{POINTS}/query?timeout=1", {"query": {"relevance_feedback": feedback}})
+    assert refusal.value.status == 408 and time.monotonic() - started < 60

@@ -7,6 +7,7 @@ import socket
 import subprocess
 
 import grpc
+import h2.connection
 import pytest
 from deployment import WAIT_S, eventually, kill, start
 from qdrant_client import grpc as pb
@@ -30,7 +31,8 @@ def node(site):
     node.binary.write_text(script)
     node.binary.chmod(0o755)
     start(node)
-    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "sparse_vectors": {"words": {}}, "shard_number": 2})
+    sparse = {"words": {"modifier": "idf"}}
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "sparse_vectors": sparse, "shard_number": 2})
     node.write("c", [0], payload={"tag": 1})
     yield node
     assert status_mib(node, "VmHWM") - status_mib(node, "RssFile") < LIMIT_MIB
@@ -65,6 +67,27 @@ BODIES = {
     "words of a text query": lambda: ("POST", "/query", {"query": {"text": words(2_500_000)}, "using": "text"}),
     "words of a BM25 query": lambda: ("POST", "/query", {"query": bm25(3_000_000), "using": "words"}),
     "words of a BM25 document": lambda: ("PUT", "", {"points": [{"id": 1, "vector": {"words": bm25(3_000_000)}}]}),
+    "words of an IDF corpus": lambda: (
+        "POST",
+        "/query",
+        {"query": {"indices": [1], "values": [1]}, "using": "words", "params": {"idf": {"corpus": text_filter(1_500_000)}}},
+    ),
+    "stopwords": lambda: (
+        "POST",
+        "/query",
+        {"query": bm25(1) | {"options": {"stopwords": {"custom": words(1_500_000).split()}}}, "using": "words"},
+    ),
+    "steps of a key": lambda: ("POST", "/count", {"filter": {"must": {"is_empty": {"key": "a" + ".a" * 4_000_000}}}}),
+    "steps of a path": lambda: ("POST", "/scroll", {"with_payload": ["a" + ".a" * 3_000_000]}),
+    "filter above nested prefetches": lambda: (
+        "POST",
+        "/query",
+        {
+            "filter": {"must": {"has_id": list(range(50_000))}},
+            "prefetch": {"prefetch": [{"filter": {"must_not": {"has_id": [n]}}} for n in range(150)], "query": {"fusion": "rrf"}},
+            "query": [0, 0],
+        },
+    ),
     "filter above prefetches": lambda: (
         "POST",
         "/query",
@@ -80,6 +103,87 @@ def test_a_request_that_can_never_fit_gets_a_final_error(node, name):
     with pytest.raises(Refused, match=TOO_LARGE) as refusal:
         eventually(lambda: call(node, method, POINTS + path, body))
     assert refusal.value.status == 400
+
+
+def refuses(node, path, body):
+    with pytest.raises(Refused, match=f"{TOO_LARGE}|not enough memory for more than [0-9]+ MiB of points"):
+        eventually(lambda: call(node, "POST", path, body))
+
+
+def test_an_update_of_small_vectors_in_many_shards_whose_payloads_have_a_time(node):
+    config = {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 16, "expiry_config": {"ttl_seconds": 86_400}}
+    call(node, "PUT", "/collections/many", config)
+    node.write("many", range(256))
+    call(node, "POST", "/collections/many/points/payload?wait=true", {"filter": {}, "payload": {"text": "x" * 1_000_000}})
+    call(node, "PUT", "/collections/many/points/vectors?wait=true", {"points": [{"id": n, "vector": [n, 1]} for n in range(256)]})
+    assert call(node, "GET", "/collections/many/points/255")["vector"] == [255, 1]
+
+
+def test_a_stored_vector_that_is_named_too_often(node):
+    call(node, "PUT", "/collections/wide", {"vectors": {"size": 1_536, "distance": "Dot"}})
+    call(node, "PUT", "/collections/wide/points?wait=true", {"points": [{"id": 1, "vector": [1] * 1_536}]})
+    for times in (30_000, 100_000):
+        refuses(node, "/collections/wide/points/query", {"query": {"recommend": {"positive": [1] * times, "strategy": "best_score"}}})
+
+
+def test_too_many_hits_with_long_ids(node):
+    call(node, "PUT", f"{POINTS}?wait=true", {"points": [{"id": f"{n}{'x' * 1_000}", "vector": [n, 0]} for n in range(1_000)]})
+    refuses(node, f"{POINTS}/query/batch", {"searches": [{"query": [0, 0], "limit": 1_000}] * 250})
+
+
+def test_a_response_that_grows_by_its_escapes(node):
+    node.write("c", range(1, 601))
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": {"text": "\x01" * 100_000}})
+    refuses(node, f"{POINTS}/scroll", {"limit": 601, "with_payload": ["text"]})
+
+
+def test_too_many_hits_in_groups(node):
+    node.write("c", range(1, 1_301), payload={"tags": list(range(1_300))})
+    refuses(node, f"{POINTS}/query/groups", {"query": [0, 0], "group_by": "tags", "limit": 1_300, "group_size": 1_300})
+
+
+def test_long_text_conditions_take_turns(node):
+    condition = text_filter(500_000)["must"]
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        call(node, "PUT", "/collections/one", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 1})
+        node.write("one", [0], payload={"text": "w1"})
+        body = {"filter": {"must": [condition]}}
+        counts = pool.map(lambda _: eventually(lambda: call(node, "POST", "/collections/one/points/count", body)), range(4))
+        assert list(counts) == [{"count": 0}] * 4
+
+
+def test_a_request_that_has_fit_fits_again(node):
+    node.write("c", [1], payload={"price": 7, "items": [{}] * 270})
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [1], "key": "items[]", "payload": {"list": OBJECTS}})
+    formula = {"sum": ["price", {"is_empty": {"key": "items"}}]}
+    for _ in range(4):
+        hits = call(node, "POST", f"{POINTS}/query", {"prefetch": {"filter": {"must": {"has_id": [1]}}}, "query": {"formula": formula}})
+        assert hits["points"][0]["score"] == 7
+
+
+def test_many_small_unread_responses_lead_to_refusals(node):
+    node.write("c", [1], payload={"text": "x" * 50_000})
+    message = pb.ScrollPoints(collection_name="c").SerializeToString()
+    headers = {":method": "POST", ":scheme": "http", ":authority": "quiver", ":path": "/qdrant.Points/Scroll"}
+
+    def is_refused():
+        try:
+            return not call(node, "POST", f"{POINTS}/scroll", {})
+        except Refused as refusal:
+            return refusal.status == 429
+
+    with contextlib.ExitStack() as stack:
+        for _ in range(20):
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", node.grpc_port), WAIT_S))
+            (connection := h2.connection.H2Connection()).initiate_connection()
+            for stream in range(1, 200, 2):
+                connection.send_headers(stream, [*headers.items(), ("content-type", "application/grpc")])
+                connection.send_data(stream, len(message).to_bytes(5) + message, end_stream=True)
+            client.sendall(connection.data_to_send())
+            call(node, "PUT", f"{POINTS}?wait=true", {"points": [{"id": 2, "vector": [0, 0]}]})
+        eventually(is_refused)
+        assert count(node, {}) == 3
+    eventually(lambda: not is_refused())
 
 
 def test_a_grpc_message_that_can_never_fit_gets_a_final_error(node):

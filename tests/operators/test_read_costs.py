@@ -80,10 +80,25 @@ def test_prefetches_are_widened_only_for_groups_that_are_not_full(site):
 def test_groups_that_cannot_be_filled_cost_few_reads(site):
     node, (first, second) = create(site, ROWS), vectors(2, 2)
     request = {"prefetch": {"query": first.tolist(), "limit": 100}}
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "pair", "field_schema": "integer"})
     body = request | {"query": second.tolist(), "group_by": "pair", "limit": 5, "group_size": 3}
     usual = with_reads(node, lambda: search(node, "c", second, **request))[1]
     found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
     assert [len(group["hits"]) for group in found] == [2] * 5 and 0 < reads <= 2 * usual
+
+
+def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site):
+    """The prefetch has small vectors in memory, and the query has large ones on disk. Each point's partner is far from it."""
+    start(node := site.node())
+    config = {"small": {"size": 1, "distance": "Euclid"}, "large": {"size": ROWS.shape[1], "distance": "Euclid", "on_disk": True}}
+    call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": {"m": 0}})
+    points = [{"id": n, "vector": {"small": [n], "large": row}, "payload": {"pair": n % 6_000}} for n, row in enumerate(ROWS.tolist())]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    request = {"prefetch": {"query": [0], "using": "small", "limit": 100}, "query": ROWS[0].tolist(), "using": "large"}
+    body = request | {"group_by": "pair", "limit": 5, "group_size": 3}
+    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+    assert [sorted(hit["id"] for hit in group["hits"]) for group in found] == [[group["id"], group["id"] + 6_000] for group in found]
+    assert len(found) == 5 and reads <= 200
 
 
 def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
@@ -99,7 +114,7 @@ def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
 
 @pytest.mark.parametrize("distance", ["Euclid", "Dot"])
 def test_a_graph_of_binary_codes_is_built_without_reading_the_neighbors(site, distance):
-    """Half of the vectors are one tight topic, which single bits cannot tell apart. A restart forgets the codes by which links are chosen."""
+    """Half of the vectors are one tight topic, which single bits cannot tell apart. A restart forgets the link codes."""
     rng = np.random.default_rng(3)
     rows = rng.standard_normal((6_000, 32)) @ rng.standard_normal((32, 384))
     rows[::2] = rows[0] + 0.3 * rows[::2]
@@ -108,8 +123,9 @@ def test_a_graph_of_binary_codes_is_built_without_reading_the_neighbors(site, di
     assert all_reads(node) <= 4 * 3_000
     stop(node)
     start(node)
-    # These take the slots of deleted points.
+    # The repair begins before any new vector arrives. Those then take the slots of deleted points.
     call(node, "POST", "/collections/c/points/delete?wait=true", {"points": list(range(1_000))})
+    eventually(lambda: all_reads(node) >= 1_000)
     for first in range(3_000, 6_000, 500):
         batch = {"ids": list(range(first, first + 500)), "vectors": rows[first : first + 500].tolist()}
         call(node, "PUT", "/collections/c/points?wait=true", {"batch": batch})

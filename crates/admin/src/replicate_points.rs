@@ -20,7 +20,7 @@ use quiver_engine::{Reach, WriteOptions, with_deadline};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::payload::ResultPayload;
 use quiver_model::query::ScrollRequest;
-use quiver_model::{Filter, PayloadSelector, Point, PointId, Record, VectorSelector};
+use quiver_model::{Filter, PayloadSelector, Point, PointId, PointOp, Record, VectorSelector};
 use quiver_runtime::task;
 
 use crate::{Admin, EngineError, Error};
@@ -140,7 +140,8 @@ impl Admin {
             let why = format!("a vector of {name} was dropped in the meantime; retry the request");
             return Err(EngineError::Unavailable { why }.into());
         }
-        let insert = self.engine.insertion(&target.collection.config, points);
+        let (mode, update_filter) = self.engine.insertion(&target.collection.config);
+        let insert = PointOp::Upsert { points, mode, update_filter };
         for (route, plan) in plan_write(target.written_by(to.as_ref())?, insert, None)? {
             self.engine.apply(name, &route, &plan, WriteOptions { wait: true, deadline: None }).await?;
         }

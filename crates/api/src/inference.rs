@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use quiver_model::Vector;
 use quiver_model::inference::is_bm25;
+use quiver_model::point::value_bytes;
 use serde_json::{Map, Value};
 
 use crate::checks::{Checked, ValidationErrors};
@@ -56,6 +57,9 @@ pub(crate) fn pending(errors: &mut ValidationErrors, inference: Inference) -> Ch
     let Inference { input, model, options } = &inference;
     if is_bm25(model) {
         text_of(errors, input, model)?;
+        if let Err(refusal) = check_room_for_options(options) {
+            return errors.add(refusal.into());
+        }
         if !options.is_empty()
             && let Err(error) = errors.models().bm25(options.clone())
         {
@@ -63,6 +67,15 @@ pub(crate) fn pending(errors: &mut ValidationErrors, inference: Inference) -> Ch
         }
     }
     Ok(Vector::Pending(Box::new(inference)))
+}
+
+/// The options are copied and parsed several times, and their stopwords become a set.
+fn check_room_for_options(options: &Map<String, Value>) -> Result<(), quiver_meter::Refusal> {
+    const COPIES: u64 = 6;
+    match options.values().map(value_bytes).sum::<usize>() as u64 * COPIES {
+        0 => Ok(()),
+        bytes => quiver_meter::expect(bytes, bytes),
+    }
 }
 
 fn text_of<'a>(errors: &mut ValidationErrors, input: &'a Input, model: &str) -> Checked<&'a str> {

@@ -1,4 +1,4 @@
-//! Keeps a large response charged to its request until the client has read it, and drops it if the client has stopped reading.
+//! Keeps a response charged to its request until the client has read it, and drops a large one if the client has stopped reading.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::body::Body;
 use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
 use parking_lot::Mutex;
-use quiver_meter::{Account, Budget};
+use quiver_meter::{Account, Budget, InTransit};
 use quiver_runtime::task;
 use tokio::time::{Instant, sleep};
 
@@ -19,8 +19,53 @@ const PIECE_BYTES: usize = 128 << 10;
 const STALL_MAX: Duration = Duration::from_secs(30);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Returns the body with its memory charged for as long as the process holds it.
+pub(crate) fn charged(body: Body, account: Account) -> Body {
+    let (budget, bytes) = (Arc::clone(account.budget()), account.bytes());
+    let (body, bytes) = match account.is_small() {
+        true => (body, bytes),
+        false => (Body::new(Unsent::new(body, account)), PIECE_BYTES as u64),
+    };
+    Body::new(Counted { body, count: Arc::new(budget.in_transit(bytes)) })
+}
+
+/// A body that is counted until the connection has dropped both it and all of its data.
+struct Counted {
+    body: Body,
+    count: Arc<InTransit>,
+}
+
+struct CountedData(Bytes, #[expect(dead_code, reason = "it is only dropped")] Arc<InTransit>);
+
+impl AsRef<[u8]> for CountedData {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl HttpBody for Counted {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        frame.map_ok(|frame| frame.map_data(|data| Bytes::from_owner(CountedData(data, Arc::clone(&self.count)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
 /// The body of a large response. Its state is `None` once it has been dropped, and is locked only while a piece is made.
-pub(crate) struct Unsent(Arc<Mutex<Option<State>>>);
+struct Unsent(Arc<Mutex<Option<State>>>);
 
 struct State {
     body: Body,
@@ -31,7 +76,7 @@ struct State {
 }
 
 impl Unsent {
-    pub(crate) fn new(body: Body, account: Account) -> Unsent {
+    fn new(body: Body, account: Account) -> Unsent {
         let budget = Arc::clone(account.budget());
         let state = Arc::new(Mutex::new(Some(State { body, rest: Bytes::new(), account, read_at: Instant::now() })));
         task::spawn(watch(Arc::downgrade(&state), budget));

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use quiver_cluster::shard_of;
 use quiver_control::COMMAND_BYTES_MAX;
 use quiver_meter::Refusal;
+use quiver_model::PayloadSelector;
 use quiver_model::collection::Datatype;
 use quiver_model::vector::normalize;
 use quiver_model::write::{PointVectors, UpsertMode};
@@ -49,17 +50,39 @@ const LOGGED_WORD_COPIES: usize = 6;
 const WEIGHED_WORD_BYTES: usize = 128;
 const SHORT_TEXT_BYTES: usize = 16 << 10;
 
-/// Fails if the request has no memory for the words of a filter, in so many shards at once. Splitting a text cannot be interrupted.
-pub(crate) fn check_room_for_words(filter: Option<&Filter>, shard_count: usize) -> Result<(), Refusal> {
-    match filter.map_or(0, word_count) {
-        0 => Ok(()),
-        count => quiver_meter::check_room_for((count * WORD_BYTES * shard_count) as u64),
+/// In how many shards a step runs at once, and how many steps of a request can run at once in all.
+#[derive(Clone, Copy)]
+pub(crate) struct Concurrency {
+    pub(crate) shards: usize,
+    pub(crate) threads: usize,
+}
+
+impl Concurrency {
+    fn expect(self, bytes: usize) -> Result<(), Refusal> {
+        match bytes as u64 {
+            0 => Ok(()),
+            bytes => quiver_meter::expect(bytes * self.shards as u64, bytes * self.threads as u64),
+        }
     }
 }
 
+/// Reserves the memory for the words of a filter. Splitting a text cannot be interrupted.
+pub(crate) fn check_room_for_words(filter: Option<&Filter>, concurrency: Concurrency) -> Result<(), Refusal> {
+    concurrency.expect(filter.map_or(0, word_count) * WORD_BYTES)
+}
+
 /// Like [`check_room_for_words`], for the text of a query that a text index scores.
-pub(crate) fn check_room_for_text(text: &str, shard_count: usize) -> Result<(), Refusal> {
-    quiver_meter::check_room_for((text_word_count(text) * WORD_BYTES * shard_count) as u64)
+pub(crate) fn check_room_for_text(text: &str, concurrency: Concurrency) -> Result<(), Refusal> {
+    concurrency.expect(text_word_count(text) * WORD_BYTES)
+}
+
+/// Reserves the memory for the copies of a selector that a read makes.
+pub(crate) fn check_room_for_selector(selector: &PayloadSelector) -> Result<(), Refusal> {
+    const COPIES: usize = 3;
+    const STEP_BYTES: usize = 80;
+    let (PayloadSelector::Include(paths) | PayloadSelector::Exclude(paths)) = selector else { return Ok(()) };
+    let step_count: usize = paths.iter().map(|path| 1 + path.rest.len()).sum();
+    quiver_meter::expect((COPIES * STEP_BYTES * step_count) as u64, u64::MAX)
 }
 
 /// Like [`check_room_for_words`], for a text that becomes a BM25 vector.
@@ -72,7 +95,8 @@ pub(crate) fn check_room_to_weigh(text: &str) -> Result<(), Refusal> {
 
 /// Like [`check_room_for_words`], for a write. Shards take turns at applying large ones.
 pub(crate) fn check_room_for_logged_words(filter: Option<&Filter>, texts: &TextIndexes) -> Result<(), Error> {
-    check_room_for_words(filter, if texts.is_empty() { 1 } else { LOGGED_WORD_COPIES }).map_err(from_write)
+    let copies = if texts.is_empty() { 1 } else { LOGGED_WORD_COPIES };
+    check_room_for_words(filter, Concurrency { shards: copies, threads: copies }).map_err(from_write)
 }
 
 /// Checks the vectors of all points, and names them for the log.

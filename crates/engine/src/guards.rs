@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quiver_cluster::{expiry_rules, shard_of};
 use quiver_model::write::{Precondition, UpsertMode};
-use quiver_model::{CollectionConfig, Condition, Filter, Point, PointOp};
+use quiver_model::{CollectionConfig, Condition, Filter, PointOp};
 use quiver_payload::filter::needs_vectors;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
@@ -31,12 +31,12 @@ impl Engine {
         Ok((only_if.is_some() || time.is_some()).then_some(Guard { only_if, time }))
     }
 
-    /// Returns a change that writes those of the points that are missing or have expired. It needs no guard, so they keep their ages.
-    pub fn insertion(&self, config: &CollectionConfig, points: Vec<Point>) -> PointOp {
+    /// Returns the mode and the filter of an upsert that writes only points that are missing or have expired. It needs no guard, so they keep their ages.
+    pub fn insertion(&self, config: &CollectionConfig) -> (UpsertMode, Option<Filter>) {
         let expired = expiry_rules(config).map(|rules| Condition::Expired(Box::new(rules), self.control.read_time()));
         let update_filter = expired.map(|expired| Filter { must: vec![expired], ..Filter::default() });
         let mode = if update_filter.is_some() { UpsertMode::Upsert } else { UpsertMode::InsertOnly };
-        PointOp::Upsert { points, mode, update_filter }
+        (mode, update_filter)
     }
 }
 

@@ -40,6 +40,7 @@ mod lookup;
 pub mod merge;
 mod options;
 pub mod passive_count;
+mod polled;
 pub mod pool;
 pub mod query;
 mod reach;
@@ -68,7 +69,7 @@ pub use engine::Engine;
 pub use error::Error;
 pub use explain::{CallPlan, Outline, PartPlan, ShardAnswer, Stage};
 pub use options::{Consistency, ReadOptions, ScrollPage, WriteAck, WriteOptions, WriteStatus, with_deadline};
-pub use query::{Candidate, CompiledFormula, FormulaError, HitsAndTotal, PrefetchScores, needs_payload};
+pub use query::{Candidate, CompiledFormula, FormulaError, HitsAndTotal, PrefetchScores, payload_keys};
 pub use reach::{Reach, WOKEN_SHARDS};
 pub use scope::Scope;
 pub use seen::{

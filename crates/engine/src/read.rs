@@ -9,6 +9,7 @@ use quiver_model::{Filter, PayloadSelector, PointId, Record, VectorSelector};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
+use crate::checks::check_room_for_selector;
 use crate::explain::Outline;
 use crate::fan_out::{
     FanOutRead, Fetch, FetchOf, FetchRead, FetchedPoints, MergeContext, Merged, ShardRead, and_unexpired,
@@ -43,6 +44,7 @@ impl Engine {
             let mut route = route.read_by(scope.selector(0))?;
             route.context.payload_form = scope.payload_form;
             route.check_shown(&read.with_vectors)?;
+            check_room_for_selector(&read.with_payload)?;
             self.admit_retrieve(&route, read.ids.len(), options)?;
             let route = self.lazy_barrier(route, options).await?;
             match scope.shows_versions {
@@ -64,6 +66,7 @@ impl Engine {
         self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
             let route = route.listed_by(scope)?;
             route.check_shown(&request.with_vectors)?;
+            check_room_for_selector(&request.with_payload)?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
             if let Some(order) = &request.order_by {
                 route.check_indexed(&order.key, |key| Error::NoRangeIndex { key })?;

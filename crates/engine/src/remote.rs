@@ -103,9 +103,6 @@ impl<A: ShardRead> EncodedReads<A> {
     }
 }
 
-/// Decoding cannot be interrupted. A filter takes about this many times the memory of its encoding.
-const DECODED_PER_ENCODED: u64 = 16;
-
 /// Format version of what follows the parts of an answer.
 const PLANS_FORMAT: u8 = 1;
 
@@ -268,9 +265,9 @@ impl Engine {
         let unreadable = |error: postcard::Error| Error::Unavailable {
             why: format!("unreadable request from another node: {error}"),
         };
-        quiver_meter::check_room_for(DECODED_PER_ENCODED * body.len() as u64)?;
-        let reads = A::decode(body).map_err(unreadable)?;
-        let reads: Vec<Arc<A>> = reads.into_iter().map(Arc::new).collect();
+        let reads = A::decode(body);
+        quiver_meter::check()?;
+        let reads: Vec<Arc<A>> = reads.map_err(unreadable)?.into_iter().map(Arc::new).collect();
         let known = self.parts_of_gpu(&admission, &shard, &reads, Some(until)).await?;
         if shard.has_expiry() {
             self.control.prepare_read_time().await;

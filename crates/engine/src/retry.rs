@@ -86,6 +86,8 @@ impl Engine {
         let mut retry = RetryState::new(self);
         let result: Result<T, Error> = async {
             let _call = self.control.begin_request()?;
+            // Each attempt works on a copy of the request.
+            quiver_meter::check_room_for_copy()?;
             loop {
                 let route = match self.route_for_read(&context, name, reach, options).await {
                     Err(Error::SeveralCollections { .. }) if accepts == Accepts::Several => {

@@ -7,12 +7,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 
-use crate::allocator::take_counts;
+use crate::allocator::{note_announced, take_counts};
 use crate::current::{Entered, flush};
 use crate::{Budget, Refusal};
 
 /// A request that holds no more than this is never refused.
 const SMALL_BYTES: u64 = 256 << 10;
+
+/// If a thread has allocated and freed this much between two polls, it has held it all at once, and the allocator may keep it.
+const TRANSIENT_BYTES_MIN: u64 = 8 << 20;
 
 /// The budget counts in units of this size, so that most requests never touch what all threads share.
 const UNIT_BYTES: u64 = 64 << 10;
@@ -33,6 +36,11 @@ struct State {
     is_counting: bool,
     measured: u64,
     reserved: u64,
+    /// What its threads are allocating in steps that cannot poll. A step ends when the counts of its thread are next taken.
+    announced: u64,
+    /// What later steps are going to need, and how much it will then hold.
+    expected: u64,
+    expected_peak: u64,
     allocated: u64,
     /// What the budget's sum includes.
     published: u64,
@@ -46,7 +54,7 @@ struct State {
 
 impl State {
     fn bytes(&self) -> u64 {
-        self.measured.max(self.reserved)
+        (self.measured + self.announced).max(self.reserved).max(self.expected_peak)
     }
 
     fn publish(&mut self, budget: &Budget) {
@@ -101,7 +109,7 @@ impl Account {
     /// Ends the counting: the request holds nothing but the `bytes` of its encoded response.
     pub fn settle(&self, bytes: usize) {
         flush();
-        self.change(|state| (state.is_counting, state.measured) = (false, bytes as u64));
+        self.change(|state| (state.is_counting, state.measured, state.expected_peak) = (false, bytes as u64, 0));
     }
 
     /// Adds to what the request is known to need, whether it has allocated that yet or not. The bytes stay reserved even if this fails.
@@ -116,6 +124,11 @@ impl Account {
     /// Takes back a reservation.
     pub fn release(&self, bytes: u64) {
         self.change(|state| state.reserved = state.reserved.saturating_sub(bytes));
+    }
+
+    /// Returns what it holds.
+    pub fn bytes(&self) -> u64 {
+        self.0.state.lock().bytes()
     }
 
     /// Returns whether it holds so little that it is never refused.
@@ -136,8 +149,12 @@ impl Account {
 
     /// Moves the counts of the calling thread to this account.
     pub(crate) fn take_counts(&self) {
-        let (allocated, freed) = take_counts();
+        let (allocated, freed, announced) = take_counts();
+        if let transient @ TRANSIENT_BYTES_MIN.. = allocated.min(freed) {
+            self.budget().note_freed(transient);
+        }
         self.change(|state| {
+            state.announced -= announced;
             if state.is_counting {
                 state.allocated += allocated;
                 // It may have freed what others had allocated, such as the entries that it has evicted from a cache.
@@ -146,13 +163,34 @@ impl Account {
         });
     }
 
-    /// Fails unless it may hold what it has, and what `more` computes from that.
+    /// Fails unless it may hold what it has, and what `more` computes from that. Other checks then count that too, until the step has ended.
     pub(crate) fn check(&self, more: impl FnOnce(u64) -> u64) -> Result<(), Refusal> {
+        self.grow(|state| {
+            let more = more(state.measured);
+            state.admit(state.bytes().max((state.measured + state.announced).saturating_add(more)), self.budget())?;
+            state.announced += more;
+            note_announced(more);
+            Ok(())
+        })
+    }
+
+    /// See [`crate::expect`].
+    pub(crate) fn expect(&self, bytes: u64, sum_max: u64) -> Result<(), Refusal> {
+        self.grow(|state| {
+            state.expected = state.expected.saturating_add(bytes).min(sum_max).max(state.expected);
+            let peak = state.measured.saturating_add(state.expected).max(state.expected_peak);
+            state.admit(state.bytes().max(peak), self.budget())?;
+            state.expected_peak = peak;
+            Ok(())
+        })
+    }
+
+    fn grow(&self, change: impl FnOnce(&mut State) -> Result<(), Refusal>) -> Result<(), Refusal> {
         self.take_counts();
         let mut state = self.0.state.lock();
         if state.refusal.is_none() {
-            let own = state.measured.saturating_add(more(state.measured)).max(state.reserved);
-            state.refusal = state.admit(own, self.budget()).err();
+            state.refusal = change(&mut state).err();
+            state.publish(self.budget());
         }
         state.refusal.map_or(Ok(()), Err)
     }
@@ -161,7 +199,7 @@ impl Account {
 impl Drop for Shared {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        (state.measured, state.reserved) = (0, 0);
+        (state.measured, state.reserved, state.announced, state.expected_peak) = (0, 0, 0, 0);
         state.publish(&self.budget);
         if state.has_reserve {
             self.budget.return_reserve();

@@ -14,11 +14,15 @@ struct Counts {
     allocated: Cell<usize>,
     freed: Cell<usize>,
     due_at: Cell<usize>,
+    /// What the thread has said that it is about to allocate.
+    announced: Cell<u64>,
 }
 
 thread_local! {
     /// It has no destructor, so it can be used at any time, and using it allocates nothing.
-    static COUNTS: Counts = const { Counts { allocated: Cell::new(0), freed: Cell::new(0), due_at: Cell::new(CHECK_INTERVAL_BYTES) } };
+    static COUNTS: Counts = const {
+        Counts { allocated: Cell::new(0), freed: Cell::new(0), due_at: Cell::new(CHECK_INTERVAL_BYTES), announced: Cell::new(0) }
+    };
 }
 
 /// The system's allocator, with the counts that tell how much memory each request holds.
@@ -87,10 +91,14 @@ pub(crate) fn make_due() {
     COUNTS.with(|counts| counts.due_at.set(0));
 }
 
-/// Returns the bytes that this thread has allocated and freed, and begins to count anew.
-pub(crate) fn take_counts() -> (u64, u64) {
+pub(crate) fn note_announced(bytes: u64) {
+    COUNTS.with(|counts| counts.announced.set(bytes));
+}
+
+/// Returns the bytes that this thread has allocated, freed and announced, and begins to count anew.
+pub(crate) fn take_counts() -> (u64, u64, u64) {
     COUNTS.with(|counts| {
         counts.due_at.set(CHECK_INTERVAL_BYTES);
-        (counts.allocated.take() as u64, counts.freed.take() as u64)
+        (counts.allocated.take() as u64, counts.freed.take() as u64, counts.announced.take())
     })
 }

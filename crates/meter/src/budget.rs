@@ -46,7 +46,22 @@ pub struct Budget {
     is_reserve_taken: AtomicBool,
     has_refused: AtomicBool,
     refusal_count: AtomicU64,
+    /// The sum of all [`InTransit`].
+    transit_bytes: AtomicU64,
     pub(crate) allocated_bytes: AtomicU64,
+}
+
+/// Counts a response, or the part of one that its connection buffers, until this is dropped.
+#[derive(Debug)]
+pub struct InTransit {
+    budget: Arc<Budget>,
+    bytes: u64,
+}
+
+impl Drop for InTransit {
+    fn drop(&mut self) {
+        self.budget.transit_bytes.fetch_sub(self.bytes, Relaxed);
+    }
 }
 
 impl Budget {
@@ -58,6 +73,16 @@ impl Budget {
     /// Opens the account of a request. It counts no allocations before [`Account::start`].
     pub fn open(self: &Arc<Budget>) -> Account {
         Account::new(Arc::clone(self))
+    }
+
+    pub fn in_transit(self: &Arc<Budget>, bytes: u64) -> InTransit {
+        self.transit_bytes.fetch_add(bytes, Relaxed);
+        InTransit { budget: Arc::clone(self), bytes }
+    }
+
+    /// Returns whether so many responses are unread that no more points should be returned. Each may be too small to be refused by itself.
+    pub fn is_congested(&self) -> bool {
+        self.transit_bytes.load(Relaxed) > (self.limit_bytes() / 8).max(4 * BUDGET_BYTES_MIN)
     }
 
     /// Returns what the whole process may use.

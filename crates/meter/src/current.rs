@@ -93,9 +93,19 @@ pub fn check_room_for_copy() -> Result<(), Refusal> {
     check_with(|held| held)
 }
 
+/// Like [`check_room_for`], for a step that comes later or on another thread. The bytes stay reserved until the request ends. The steps of
+/// a request add up, but only to `sum_max`, because few of them run at once.
+pub fn expect(bytes: u64, sum_max: u64) -> Result<(), Refusal> {
+    with_account(|account| account.expect(bytes, sum_max))
+}
+
 fn check_with(more: impl FnOnce(u64) -> u64) -> Result<(), Refusal> {
+    with_account(|account| account.check(more))
+}
+
+fn with_account(check: impl FnOnce(&Account) -> Result<(), Refusal>) -> Result<(), Refusal> {
     CURRENT.with_borrow(|current| match current {
-        Some(account) => account.check(more).inspect_err(|_| make_due()),
+        Some(account) => check(account).inspect_err(|_| make_due()),
         None => {
             take_counts();
             Ok(())

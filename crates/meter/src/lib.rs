@@ -16,8 +16,10 @@ mod current;
 
 pub use account::Account;
 pub use allocator::{CountingAllocator, is_due};
-pub use budget::{Budget, Collector, Refusal};
-pub use current::{adopt, carried, check, check_room_for, check_room_for_copy, current, disown, poll, uncharged};
+pub use budget::{Budget, Collector, InTransit, Refusal};
+pub use current::{
+    adopt, carried, check, check_room_for, check_room_for_copy, current, disown, expect, poll, uncharged,
+};
 
 #[cfg(test)]
 mod tests;

@@ -119,3 +119,35 @@ fn untouched_pages_do_not_enlarge_the_budget() {
     budget.record(21 * MIB);
     assert!(account.reserve(11 * MIB).is_err());
 }
+
+#[test]
+fn a_step_that_was_announced_counts_for_others_until_it_has_ended() {
+    let budget = budget();
+    let (first, second) = (started(&budget), || started(&budget).reserve(40 * MIB));
+    let other_fits = || std::thread::scope(|scope| scope.spawn(second).join().unwrap().is_ok());
+    first.run(|| {
+        check_room_for(40 * MIB).unwrap();
+        assert!(!other_fits());
+        check().unwrap();
+        assert!(other_fits());
+    });
+}
+
+#[test]
+fn later_steps_add_up_only_as_far_as_they_run_at_once() {
+    let budget = budget();
+    let account = started(&budget);
+    account.run(|| (0..10).for_each(|_| expect(20 * MIB, 40 * MIB).unwrap()));
+    assert_eq!(budget.held_bytes(), 40 * MIB);
+    account.settle(0);
+    assert_eq!(budget.held_bytes(), 0);
+}
+
+#[test]
+fn memory_that_was_freed_before_any_poll_is_garbage_too() {
+    let budget = budget();
+    budget.set_collector(|| Some(20 * MIB));
+    started(&budget).run(|| drop(block(60)));
+    budget.record(80 * MIB);
+    assert_eq!(started(&budget).reserve(60 * MIB), Ok(()));
+}

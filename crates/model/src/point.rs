@@ -71,8 +71,8 @@ fn object_bytes(members: &Map<String, Value>) -> usize {
     map_bytes::<Value>(members.len()) + pointed_to.sum::<usize>()
 }
 
-/// What a value points to. The recursion is bounded by the parser's depth limit.
-fn value_bytes(value: &Value) -> usize {
+/// Returns the memory that a value points to. The recursion is bounded by the parser's depth limit.
+pub fn value_bytes(value: &Value) -> usize {
     match value {
         Value::String(text) => text.len(),
         Value::Array(items) => items.iter().map(|item| size_of::<Value>() + value_bytes(item)).sum(),

@@ -17,6 +17,7 @@ use quiver_payload::filter::{TextFields, for_log, has_text_conditions, lists_tex
 use quiver_payload::index::FieldSpec;
 use serde::{Deserialize, Serialize};
 
+use crate::StoredPoint;
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
 use crate::point_decoding::{skip_points, take, take_points};
@@ -39,6 +40,10 @@ const GUARDED_FORMAT: u8 = 6;
 
 /// An upsert begins with these bytes, because it is the first variant of [`PointOp`].
 const UPSERT_PREFIX: &[u8] = &[COMMAND_FORMAT, 0];
+
+/// These are the variant numbers of [`PointOp::SetPayload`] and [`PointOp::OverwritePayload`].
+const SET_PAYLOAD: u8 = 4;
+const OVERWRITE_PAYLOAD: u8 = 5;
 
 /// Stored points whose changes are written at once. Until then each takes about 2 KB of memory, and several times the size of its
 /// payload and vectors.
@@ -87,6 +92,12 @@ impl<'a> Upsert<'a> {
             Ok(Upsert { points, mode: take(&mut bytes)?, update_filter: take(&mut bytes)? })
         };
         command.strip_prefix(UPSERT_PREFIX).map(decode).transpose().map_err(|error: postcard::Error| error.to_string())
+    }
+
+    pub(crate) fn from_stored(points: Vec<StoredPoint>) -> Upsert<'a> {
+        let lazy =
+            |StoredPoint { id, vectors, payload }| LazyPoint { id, vectors, payload: LazyPayload(payload.into()) };
+        Upsert { points: points.into_iter().map(lazy).collect(), mode: UpsertMode::Upsert, update_filter: None }
     }
 
     pub(crate) fn from_points(points: Vec<Point>, mode: UpsertMode, update_filter: Option<Filter>) -> Upsert<'a> {
@@ -153,6 +164,10 @@ pub fn added_points(command: &[u8]) -> usize {
     let command = unguarded(command);
     if let Some(count) = upserted_points(command) {
         return count;
+    }
+    // Decoding its payload could take hundreds of megabytes.
+    if matches!(command, [COMMAND_FORMAT, SET_PAYLOAD | OVERWRITE_PAYLOAD, ..]) {
+        return changed_points(command);
     }
     let of_op = |op: &PointOp| match op {
         PointOp::Delete { .. } => 0,
@@ -370,6 +385,17 @@ pub fn decode_plain_upsert(bytes: &[u8]) -> Option<Vec<Point>> {
     plain_upsert(bytes, |id, vectors, payload| Point { id, vectors, payload })
 }
 
+/// Like [`decode_plain_upsert`], but the payloads stay text.
+pub fn decode_stored_upsert(bytes: &[u8]) -> Option<Vec<StoredPoint>> {
+    plain_upsert(bytes, |id, vectors, json: LazyPayload<'_>| StoredPoint { id, vectors, payload: json.0.into_owned() })
+}
+
+/// Encodes what [`encode_command`] encodes for a [`PointOp::Upsert`].
+pub fn encode_stored_upsert(points: &[StoredPoint], mode: UpsertMode, update_filter: Option<&Filter>) -> Vec<u8> {
+    // Writing to a growing vector cannot fail.
+    postcard::to_extend(&(points, mode, update_filter), UPSERT_PREFIX.to_vec()).unwrap_or_default()
+}
+
 /// Like [`decode_plain_upsert`], but the payloads are only validated, and no JSON values are built for them.
 pub fn decode_plain_vectors(bytes: &[u8]) -> Option<Vec<(PointId, NamedVectors)>> {
     plain_upsert(bytes, |id, vectors, _: LazyPayload<'_>| (id, vectors))
@@ -452,7 +478,7 @@ mod tests {
         assert_eq!([upsert(None), upsert(Some(Filter::default()))].map(of_op), [300, 300]);
         assert_eq!([ids(), all()].map(|select| of_op(PointOp::Delete { select })), [0, 0]);
         assert_eq!([ids(), all()].map(|select| of_op(PointOp::ClearPayload { select })), [2, usize::MAX]);
-        let copied = CopyBatch::Changes(points(3), vec![PointId::Num(9)]);
+        let copied = CopyBatch::Changes(points(3).into_iter().map(Into::into).collect(), vec![PointId::Num(9)]);
         assert_eq!(added_points(&encode_copy_batch(ShardId(1), 1, &copied)), 3);
         assert_eq!(added_points(&encode_dropped(&BTreeMap::new())), 0);
     }

@@ -37,13 +37,14 @@ mod shard;
 mod state;
 mod state_entry;
 mod state_machine;
+mod stored_point;
 
 pub use apply::{Entry, ShardSettings};
 pub use command::{
     ENTRY_POINTS_MAX, Outcome, PART_POINTS_MAX, TextIndexes, added_points, changed_points, command_has_text_ids,
-    decode_plain_upsert, decode_plain_vectors, encode_command, encode_command_with_texts, encode_copy_batch,
-    encode_copy_command, encode_dropped, guarded, has_text_ids, is_copy, is_fence, rerouted, translate_for_log,
-    upserted_points,
+    decode_plain_upsert, decode_plain_vectors, decode_stored_upsert, encode_command, encode_command_with_texts,
+    encode_copy_batch, encode_copy_command, encode_dropped, encode_stored_upsert, guarded, has_text_ids, is_copy,
+    is_fence, rerouted, translate_for_log, upserted_points,
 };
 pub use error::ReadError;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
@@ -66,6 +67,7 @@ pub use state::automatic::AutomaticIndexLimits;
 pub use state::capacity::Full;
 pub use state::field_set::FieldSettings;
 pub use state::{Moment, ShardStatus};
+pub use stored_point::StoredPoint;
 #[cfg(any(test, feature = "testing"))]
 pub use {command::decode_command, read::fuzzing, state::capacity::testing::lower_capacity};
 

@@ -9,8 +9,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::StoredPoint;
 use quiver_model::ids::SlotRange;
-use quiver_model::{Point, PointId, PointOp, ShardId};
+use quiver_model::{PointId, PointOp, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::state_entry::StateEntry;
@@ -74,10 +75,10 @@ pub enum CopyBatch {
         /// `None`: to the last.
         upto: Option<PointId>,
         /// In the order of their ids.
-        points: Vec<Point>,
+        points: Vec<StoredPoint>,
     },
     /// Points to store, and ids to delete.
-    Changes(Vec<Point>, Vec<PointId>),
+    Changes(Vec<StoredPoint>, Vec<PointId>),
     /// The source has been copied completely.
     Seal,
 }

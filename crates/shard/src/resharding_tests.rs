@@ -82,8 +82,8 @@ fn spans(parent: &Shard, size: usize) -> Vec<(Option<PointId>, Option<PointId>, 
     (0..chunks.len()).map(span).collect()
 }
 
-fn points_of(child: &TestShard, points: &[Point]) -> Vec<Point> {
-    points.iter().filter(|point| child.range.owns(&point.id)).cloned().collect()
+fn points_of(child: &TestShard, points: &[Point]) -> Vec<crate::StoredPoint> {
+    points.iter().filter(|point| child.range.owns(&point.id)).map(|point| point.clone().into()).collect()
 }
 
 fn copy_to_children(

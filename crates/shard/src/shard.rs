@@ -25,7 +25,7 @@ use crate::state::State;
 use crate::{
     ConversionGoal, Entry, Fence, FieldSettings, Found, FoundBy, Full, GraphPart, Inspected, Interval, Moment, Nearest,
     Outcome, PointDigest, PointsView, RandomSample, Rank, ReadCache, ReadError, RecallHistory, Record, ShardMemory,
-    ShardSettings, ShardStatus, ShardSummary, Spellings, TextSearch, ValueStats, VectorCounts,
+    ShardSettings, ShardStatus, ShardSummary, Spellings, StoredPoint, TextSearch, ValueStats, VectorCounts,
 };
 
 /// One replica of one shard. Shared through `Arc`; all methods take `&self`.
@@ -136,6 +136,9 @@ forward! {
     /// prepared once: their lists may be long.
     fn inspect(ids: &[PointId], conditions_and_needs_payload: (&[&Condition], bool), stop: &Stop,
         show: &mut dyn FnMut(&Inspected<'_>) -> bool) -> Result<(), ReadError>;
+    /// Like [`Shard::inspect`], but shows only these top-level keys of each payload, and those of the conditions. `None` stands for all keys.
+    fn inspect_keys(ids: &[PointId], conditions_and_keys: (&[&Condition], Option<BTreeSet<&str>>), stop: &Stop,
+        show: &mut dyn FnMut(&Inspected<'_>) -> bool) -> Result<(), ReadError>;
     /// The points of `ids` that exist, in that order; each as of one moment. Fails if the disk has damaged one of them.
     fn get(ids: &[PointId], with_payload: &PayloadSelector, with_vectors: &VectorSelector)
         -> Result<Vec<Record>, StorageError>;
@@ -152,6 +155,8 @@ forward! {
     fn present(ids: &[PointId]) -> Vec<PointId>;
     /// The existing points of `ids`, with stored names of vectors, and the missing ids.
     fn read_points(ids: &[PointId]) -> Result<(Vec<Point>, Vec<PointId>), StorageError>;
+    /// Like [`Shard::read_points`], but only for as many of the first `ids` as fit into `bytes_max`, and at least one.
+    fn read_stored(ids: &[PointId], bytes_max: usize) -> Result<(Vec<StoredPoint>, Vec<PointId>), StorageError>;
     /// Up to `limit` matching ids in ascending order, from `from` on (inclusive; it need not exist).
     fn scroll(from: Option<PointId>, limit: usize, filter: Option<&Filter>, stop: &Stop)
         -> Result<Vec<PointId>, ReadError>;

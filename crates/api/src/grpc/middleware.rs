@@ -28,7 +28,7 @@ use crate::large_responses::{self, LargeBody};
 use crate::plan::{self, PLAN_HEADER};
 use crate::responses::{ResponseEvent, Responses};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
-use crate::unsent::Unsent;
+use crate::unsent;
 
 /// The tower service that wraps all gRPC services. Shared by all connections.
 #[derive(Clone)]
@@ -94,10 +94,10 @@ impl Middleware {
         // Only errors have their status in the headers; that of a success is in the trailers.
         let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
         state.responses.note(event(code, seen.collection_id()), origin.as_ref(), &seen);
-        if code != Code::Ok || account.is_small() {
+        if code != Code::Ok {
             return response;
         }
-        response.map(|body| Body::new(Unsent::new(axum::body::Body::new(body), account)))
+        response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), account)))
     }
 
     async fn respond(mut self, method: &'static str, need: Need, mut request: Request<Body>) -> Response<Body> {

@@ -101,9 +101,12 @@ pub(super) fn answer_with_plan<T: Serialize>(started: Instant, result: T, plan: 
 fn write<T: Serialize>(started: Instant, result: &T, plan: Option<&PlanOut>) -> Answer {
     let envelope =
         Enveloped { result, status: "ok", time: started.elapsed().as_secs_f64(), usage: Usage::so_far(), plan };
-    match large_responses::to_json(&|| serde_json::to_vec(&envelope)) {
+    match large_responses::to_json(&envelope) {
         Ok(body) => Ok(json(StatusCode::OK, body)),
-        Err(error) => Err(ApiError::internal(format_args!("the response could not be serialized: {error}"))),
+        Err(error) => {
+            quiver_meter::check()?;
+            Err(ApiError::internal(format_args!("the response could not be serialized: {error}")))
+        }
     }
 }
 

@@ -31,7 +31,7 @@ use super::paths::Paths;
 use super::{Rest, RestSettings, cross_origin};
 use crate::responses::{CLIENT_GONE, NO_ROUTE, ResponseEvent};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
-use crate::unsent::Unsent;
+use crate::unsent;
 use crate::{auth, connections};
 
 const APPLIED_INDEX: HeaderName = HeaderName::from_static(APPLIED_INDEX_HEADER);
@@ -225,7 +225,7 @@ async fn observe(
     }
     // Files are streamed, and have no size here.
     account.settle(response.body().size_hint().lower() as usize);
-    if account.is_small() { response } else { response.map(|body| Body::new(Unsent::new(body, account))) }
+    response.map(|body| unsent::charged(body, account))
 }
 
 /// The label of a method. Callers can send any text, so unknown ones share a label.

@@ -13,8 +13,8 @@ use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
-use quiver_model::{Condition, Filter, PayloadSelector, Point, PointId, VectorName, VectorSelector};
-use quiver_shard::{Replica, decode_plain_upsert, encode_command};
+use quiver_model::{Condition, Filter, PayloadSelector, PointId, VectorName, VectorSelector};
+use quiver_shard::{Replica, StoredPoint, decode_stored_upsert, encode_stored_upsert};
 
 use super::restore::Moment;
 use super::{blocking, failed};
@@ -96,7 +96,7 @@ impl Backups {
             let (archiving, mut count, total) = (backups.archiving()?, 0, keys.len() as u64 * STEPS_PER_PART);
             for (done, key) in keys.into_iter().enumerate() {
                 let outcome = read_part(&moment, (&state, &then), &key, &mut |command, share| {
-                    let mut points = decode_plain_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
+                    let mut points = decode_stored_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
                     points.iter_mut().for_each(|point| point.vectors.retain(|name, _| !dropped.contains(name)));
                     count += moment.runtime.block_on(backups.put_block_back(&now, key.clone(), points))?;
                     archiving.note_put_back(count);
@@ -130,7 +130,7 @@ impl Backups {
         &self,
         collection: &Collection,
         key: Option<ShardKey>,
-        mut points: Vec<Point>,
+        mut points: Vec<StoredPoint>,
     ) -> Result<u64, Error> {
         self.control.check_serving()?;
         let selector = &key.map(|key| ShardKeySelector::Keys(vec![key]));
@@ -171,8 +171,9 @@ impl Backups {
         for (place, points) in by_shard(points, route.shards.len(), |point| &point.id) {
             let Some(shard_route) = route.shards.get(place) else { continue };
             // Somebody else may write them meanwhile.
-            let insert = self.engine.insertion(&route.collection.config, points);
-            self.snapshots.propose_until_applied(route, shard_route.id(), encode_command(&insert)).await?;
+            let (mode, update_filter) = self.engine.insertion(&route.collection.config);
+            let command = encode_stored_upsert(&points, mode, update_filter.as_ref());
+            self.snapshots.propose_until_applied(route, shard_route.id(), command).await?;
         }
         Ok(count)
     }

@@ -11,12 +11,12 @@ use quiver_engine::checks::name_for_log;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::ShardCommands;
 use quiver_engine::{Reach, SHARDS_PER_COLLECTION_MAX};
+use quiver_model::ShardId;
 use quiver_model::collection::{CollectionConfig, CollectionName};
 use quiver_model::write::UpsertMode;
-use quiver_model::{PointOp, ShardId};
 use quiver_runtime::task;
 use quiver_runtime::timing::{RECOVERY_INDEX_TIMEOUT, RECOVERY_LEADER_TIMEOUT};
-use quiver_shard::{command_has_text_ids, decode_plain_upsert, encode_command};
+use quiver_shard::{command_has_text_ids, decode_stored_upsert, encode_stored_upsert};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
@@ -269,7 +269,7 @@ fn named_for_log(config: &CollectionConfig, command: Vec<u8>) -> Option<Vec<u8>>
     if config.dropped_vectors.is_empty() {
         return Some(command);
     }
-    let mut points = decode_plain_upsert(&command)?;
+    let mut points = decode_stored_upsert(&command)?;
     points.iter_mut().for_each(|point| name_for_log(config, &mut point.vectors));
-    Some(encode_command(&PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None }))
+    Some(encode_stored_upsert(&points, UpsertMode::Upsert, None))
 }

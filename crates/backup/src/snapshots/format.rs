@@ -40,8 +40,10 @@ use quiver_model::field_index::FieldIndexSchema;
 use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
 use quiver_model::vector::split_stored_name;
 use quiver_model::write::UpsertMode;
-use quiver_model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
-use quiver_shard::{GraphPart, ImageGraphs, PointsView, Shard, decode_plain_vectors, encode_command, upserted_points};
+use quiver_model::{NamedVectors, Path, PointId, VectorName};
+use quiver_shard::{
+    GraphPart, ImageGraphs, PointsView, Shard, StoredPoint, decode_plain_vectors, encode_stored_upsert, upserted_points,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -431,7 +433,7 @@ fn blocks_in(
     show: &mut dyn FnMut(Vec<u8>, u64) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     let mut upserts = Upserts::new(show);
-    view.read::<SnapshotError>((None, None), &Stop::default(), &mut |mut point| {
+    view.read_stored::<SnapshotError>((None, None), &Stop::default(), &mut |mut point| {
         point.vectors = plain_names(point.vectors);
         upserts.push(point)
     })?;
@@ -440,7 +442,7 @@ fn blocks_in(
 
 /// Puts points together to upserts, each of which fits a log entry, and passes these on with their number of points.
 pub struct Upserts<F> {
-    points: Vec<Point>,
+    points: Vec<StoredPoint>,
     /// Approximate size of the points.
     bytes: usize,
     show: F,
@@ -451,8 +453,8 @@ impl<F: FnMut(Vec<u8>, u64) -> Result<(), SnapshotError>> Upserts<F> {
         Upserts { points: Vec::new(), bytes: 0, show }
     }
 
-    pub fn push(&mut self, point: Point) -> Result<(), SnapshotError> {
-        let weight = weight(&point);
+    pub fn push(&mut self, point: StoredPoint) -> Result<(), SnapshotError> {
+        let weight = point.bytes();
         if self.points.len() == BLOCK_POINTS_MAX || self.bytes + weight > BLOCK_POINT_BYTES_MAX {
             self.show_points()?;
         }
@@ -472,9 +474,9 @@ impl<F: FnMut(Vec<u8>, u64) -> Result<(), SnapshotError>> Upserts<F> {
         if points.is_empty() {
             return Ok(());
         }
-        let point_count = points.len() as u64;
-        let upsert = PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None };
-        (self.show)(encode_command(&upsert), point_count)
+        let (command, point_count) = (encode_stored_upsert(&points, UpsertMode::Upsert, None), points.len() as u64);
+        drop(points);
+        (self.show)(command, point_count)
     }
 }
 
@@ -738,26 +740,6 @@ pub fn hex(bytes: &[u8]) -> String {
 
 fn json(value: &impl Serialize) -> Result<Vec<u8>, SnapshotError> {
     serde_json::to_vec(value).map_err(|error| SnapshotError::Io(error.into()))
-}
-
-/// Approximate size of the point in a command.
-fn weight(point: &Point) -> usize {
-    fn of_json(value: &serde_json::Value) -> usize {
-        match value {
-            serde_json::Value::String(text) => text.len() + 2,
-            serde_json::Value::Array(items) => items.iter().map(|item| of_json(item) + 1).sum::<usize>() + 2,
-            serde_json::Value::Object(map) => map.iter().map(|(key, item)| key.len() + of_json(item) + 4).sum(),
-            _ => 8,
-        }
-    }
-    let vectors = point.vectors.values().map(|vector| match vector {
-        Vector::Dense(values) => values.len() * 4,
-        Vector::Sparse(sparse) => sparse.len() * 8,
-        Vector::Multi(multi) => multi.values().len() * 4,
-        Vector::Pending(_) => 0,
-    });
-    let payload = point.payload.0.iter().map(|(key, value)| key.len() + of_json(value) + 4);
-    vectors.sum::<usize>() + payload.sum::<usize>() + 32
 }
 
 pub(super) fn write_block(out: &mut impl Write, kind: u8, parts: &[&[u8]]) -> io::Result<()> {

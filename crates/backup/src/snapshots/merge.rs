@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use quiver_engine::checks::name_for_log;
 use quiver_engine::forwarding_warnings;
-use quiver_model::{Point, PointId, PointOp, PointSelector};
+use quiver_model::{PointId, PointOp, PointSelector};
 use quiver_runtime::task;
-use quiver_shard::{decode_plain_upsert, encode_command};
+use quiver_shard::{StoredPoint, decode_stored_upsert, encode_command};
 use tokio::sync::mpsc;
 
 use super::format::{Contents, Item, Reader, Upserts};
@@ -122,7 +122,7 @@ fn find_changes(
             return Err(mismatch(why).into());
         }
         let mut upserts = Upserts::new(|command, _| send(command));
-        let mut upsert = |new: Result<Point, SnapshotError>| {
+        let mut upsert = |new: Result<StoredPoint, SnapshotError>| {
             let mut point = new?;
             name_for_log(&one.route.collection.config, &mut point.vectors);
             upserts.push(point)
@@ -135,8 +135,7 @@ fn find_changes(
                 upsert(new)?;
             }
             match points.next_if(|next| matches!(next, Ok(new) if new.id == old.id)) {
-                // Numbers in payloads keep the signs of zeros.
-                Some(Ok(new)) if new == old && new.payload.to_json() == old.payload.to_json() => {}
+                Some(Ok(new)) if new == old => {}
                 Some(new) => upsert(new)?,
                 None => gone.push(old.id),
             }
@@ -153,12 +152,12 @@ fn deletion(ids: Vec<PointId>) -> Vec<u8> {
 }
 
 /// The points of a snapshot that has been checked.
-fn points_in(path: &Path) -> Result<impl Iterator<Item = Result<Point, SnapshotError>>, SnapshotError> {
+fn points_in(path: &Path) -> Result<impl Iterator<Item = Result<StoredPoint, SnapshotError>>, SnapshotError> {
     let mut reader = Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))?;
     let items = std::iter::from_fn(move || reader.next_item().transpose());
     Ok(items.flat_map(|item| match item {
         Ok(Item::Points(command)) => {
-            decode_plain_upsert(&command).unwrap_or_default().into_iter().map(Ok).collect::<Vec<_>>()
+            decode_stored_upsert(&command).unwrap_or_default().into_iter().map(Ok).collect::<Vec<_>>()
         }
         Ok(_) => Vec::new(),
         Err(error) => vec![Err(error)],

@@ -9,9 +9,9 @@ use quiver_core::index::Stop;
 use quiver_engine::Reach;
 use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
+use quiver_model::ShardId;
 use quiver_model::collection::ShardKeySelector;
-use quiver_model::{Point, ShardId};
-use quiver_shard::{PointsView, decode_plain_upsert};
+use quiver_shard::{PointsView, StoredPoint, decode_stored_upsert};
 
 use super::SnapshotError;
 use super::format::{plain_names, read_part};
@@ -107,20 +107,20 @@ impl Moment<'_> {
     pub(super) fn read(
         &self,
         ranges: &Ranges,
-        show: &mut dyn FnMut(Point) -> Result<(), SnapshotError>,
+        show: &mut dyn FnMut(StoredPoint) -> Result<(), SnapshotError>,
     ) -> Result<(), SnapshotError> {
         match self {
             Moment::Here(view) => {
-                let mut show = |mut point: Point| {
+                let mut show = |mut point: StoredPoint| {
                     point.vectors = plain_names(point.vectors);
                     show(point)
                 };
-                ranges.spans().try_for_each(|span| view.read::<SnapshotError>(span, &Stop::default(), &mut show))
+                ranges.spans().try_for_each(|span| view.read_stored::<SnapshotError>(span, &Stop::default(), &mut show))
             }
             Moment::Fetched(part) => {
                 let unreadable = || SnapshotError::Damaged("a block holds no points");
                 let shown = read_part(part.open()?, |command| {
-                    let points = decode_plain_upsert(command).ok_or_else(unreadable)?;
+                    let points = decode_stored_upsert(command).ok_or_else(unreadable)?;
                     points.into_iter().filter(|point| ranges.has(&point.id)).try_for_each(&mut *show)
                 });
                 shown.map(drop)

@@ -46,7 +46,7 @@ impl ShardRead for ManifestRead {
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<ShardManifest, ReadError> {
         let range_points = shard.point_count().div_ceil(RANGES_MAX).max(RANGE_POINTS_MIN);
         let (mut digests, mut seen) = (Digests::new([FIRST_ID]), 0_u64);
-        shard.dump::<ReadError>(&self.names, stop, &mut |mut point| {
+        shard.points_view(&self.names).read_stored::<ReadError>((None, None), stop, &mut |mut point| {
             if seen > 0 && seen.is_multiple_of(range_points) {
                 digests.begin(point.id.clone());
             }

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use quiver_model::{Point, PointId, SparseVector, Vector};
+use quiver_model::{PointId, SparseVector, Vector};
+use quiver_shard::StoredPoint;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -129,7 +130,7 @@ impl Digests {
     }
 
     /// `point`: with the vectors' own names.
-    pub(super) fn add(&mut self, mut point: Point) {
+    pub(super) fn add(&mut self, mut point: StoredPoint) {
         if let Some((_, digest)) = self.0.range_mut(..=&point.id).next_back() {
             point.vectors.values_mut().for_each(make_zeros_positive);
             // Writing to a growing vector cannot fail, and the types have no unserialisable state.

@@ -7,17 +7,17 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
 use quiver_model::ids::SlotRange;
-use quiver_model::{Point, PointId, ShardId};
+use quiver_model::{PointId, ShardId};
 use quiver_raft::ProposeError;
 use quiver_runtime::task;
 use quiver_runtime::timing::CHILD_TIMEOUT_MIN;
-use quiver_shard::{self as shard, CopyBatch, Outcome, encode_copy_batch, encode_copy_command};
+use quiver_shard::{self as shard, CopyBatch, Outcome, StoredPoint, encode_copy_batch, encode_copy_command};
 use quiver_storage::StorageError;
 
 use super::RETRY_AFTER;
 use super::hand_off::{HandOff, HandOffEnd};
 
-/// Points per read.
+/// The most points in one entry.
 const COPY_POINTS_MAX: usize = 256;
 /// Size of one entry in a child's log, unless a single point is larger.
 const COPY_ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -55,14 +55,21 @@ impl HandOff {
             let after = number.checked_sub(1).and_then(|before| lasts.get(before).cloned().flatten());
             let upto = lasts.get(number).cloned().flatten().filter(|_| number + 1 < count);
             async move {
-                // Points deleted since are among the changes.
-                let (points, _) = self.read(ids).await?;
-                for child in &self.children {
-                    let points = points.iter().filter(|point| child.range.owns(&point.id)).cloned().collect();
-                    self.copy_batch(child, &CopyBatch::Span { after: after.clone(), upto: upto.clone(), points })
-                        .await?;
+                let (mut after, mut ids) = (after, ids);
+                loop {
+                    // Points deleted since are among the changes.
+                    let (mut points, _) = self.read(&mut ids).await?;
+                    let last = if ids.is_empty() { upto.clone() } else { points.last().map(|point| point.id.clone()) };
+                    for child in &self.children {
+                        let points = points.extract_if(.., |point| child.range.owns(&point.id)).collect();
+                        self.copy_batch(child, &CopyBatch::Span { after: after.clone(), upto: last.clone(), points })
+                            .await?;
+                    }
+                    if ids.is_empty() {
+                        return Ok::<(), HandOffEnd>(());
+                    }
+                    after = last;
                 }
-                Ok::<(), HandOffEnd>(())
             }
         });
         let spans: Vec<_> = spans.collect();
@@ -72,13 +79,15 @@ impl HandOff {
     /// Copies the current state of these points, each of which is given once.
     pub(super) async fn copy(&self, ids: Vec<PointId>) -> Result<(), HandOffEnd> {
         let chunks: Vec<Vec<PointId>> = ids.chunks(COPY_POINTS_MAX).map(<[PointId]>::to_vec).collect();
-        let copies = chunks.into_iter().map(|ids| async move {
-            let (points, gone) = self.read(ids).await?;
-            for child in &self.children {
-                let points: Vec<_> = points.iter().filter(|point| child.range.owns(&point.id)).cloned().collect();
-                let gone: Vec<_> = gone.iter().filter(|id| child.range.owns(id)).cloned().collect();
-                if !points.is_empty() || !gone.is_empty() {
-                    self.copy_batch(child, &CopyBatch::Changes(points, gone)).await?;
+        let copies = chunks.into_iter().map(|mut ids| async move {
+            while !ids.is_empty() {
+                let (mut points, gone) = self.read(&mut ids).await?;
+                for child in &self.children {
+                    let points: Vec<_> = points.extract_if(.., |point| child.range.owns(&point.id)).collect();
+                    let gone: Vec<_> = gone.iter().filter(|id| child.range.owns(id)).cloned().collect();
+                    if !points.is_empty() || !gone.is_empty() {
+                        self.copy_batch(child, &CopyBatch::Changes(points, gone)).await?;
+                    }
                 }
             }
             Ok::<(), HandOffEnd>(())
@@ -87,46 +96,35 @@ impl HandOff {
         futures::stream::iter(copies).buffer_unordered(COPY_ENTRIES_AT_ONCE_MAX).try_collect().await
     }
 
-    /// The points of `ids` as the children store them, and the ids that are missing.
-    async fn read(&self, ids: Vec<PointId>) -> Result<(Vec<Point>, Vec<PointId>), HandOffEnd> {
-        let (shard, conversion) = (Arc::clone(&self.shard), Arc::clone(&self.conversion));
-        blocking(move || {
-            let (mut points, missing) = shard.read_points(&ids)?;
+    /// Takes as many of the first `ids` as fit into one entry. Returns their points as the children store them, and the IDs that are missing.
+    async fn read(&self, ids: &mut Vec<PointId>) -> Result<(Vec<StoredPoint>, Vec<PointId>), HandOffEnd> {
+        let (shard, conversion, wanted) = (Arc::clone(&self.shard), Arc::clone(&self.conversion), ids.clone());
+        let (points, missing) = blocking(move || {
+            let (mut points, missing) = shard.read_stored(&wanted, COPY_ENTRY_BYTES_MAX)?;
             points.iter_mut().for_each(|point| conversion.apply(&mut point.vectors));
             Ok((points, missing))
         })
-        .await
+        .await?;
+        ids.drain(..points.len() + missing.len());
+        Ok((points, missing))
     }
 
     /// Returns once the child has applied it.
     pub(super) async fn copy_batch(&self, child: &Child, copy_batch: &CopyBatch) -> Result<(), HandOffEnd> {
-        let mut parts = vec![copy_batch.clone()];
-        while let Some(part) = parts.pop() {
+        loop {
             let token = child.token.load(Ordering::Acquire);
-            let command = encode_copy_batch(self.running.id, token, &part);
-            if command.len() > COPY_ENTRY_BYTES_MAX
-                && let Some((first, second)) = halves(&part)
-            {
-                parts.extend([second, first]);
-                continue;
-            }
-            match self.propose(child, command).await? {
-                Some(Outcome { refused: None, .. }) => {}
+            match self.propose(child, encode_copy_batch(self.running.id, token, copy_batch)).await? {
+                Some(Outcome { refused: None, .. }) => return Ok(()),
                 Some(_) => {
                     // Another task may have replaced the token.
                     let _renewal = child.renewal.lock().await;
-                    match child.token.load(Ordering::Acquire) == token {
-                        true => return Err(HandOffEnd::Superseded),
-                        false => parts.push(part),
+                    if child.token.load(Ordering::Acquire) == token {
+                        return Err(HandOffEnd::Superseded);
                     }
                 }
-                None => {
-                    self.renew_token(child, token).await?;
-                    parts.push(part);
-                }
+                None => self.renew_token(child, token).await?,
             }
         }
-        Ok(())
     }
 
     /// Replaces the child's token, so that entries with the old one have no effect.
@@ -187,23 +185,6 @@ impl HandOff {
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
-    }
-}
-
-/// Splits a batch in two. `None`: it has one point at most.
-fn halves(copy_batch: &CopyBatch) -> Option<(CopyBatch, CopyBatch)> {
-    match copy_batch {
-        CopyBatch::Span { after, upto, points } if points.len() > 1 => {
-            let (first, second) = points.split_at(points.len() / 2);
-            let middle = first.last().map(|point| point.id.clone());
-            let first = CopyBatch::Span { after: after.clone(), upto: middle.clone(), points: first.to_vec() };
-            Some((first, CopyBatch::Span { after: middle, upto: upto.clone(), points: second.to_vec() }))
-        }
-        CopyBatch::Changes(points, gone) if points.len() > 1 => {
-            let (first, second) = points.split_at(points.len() / 2);
-            Some((CopyBatch::Changes(first.to_vec(), gone.clone()), CopyBatch::Changes(second.to_vec(), Vec::new())))
-        }
-        _ => None,
     }
 }
 

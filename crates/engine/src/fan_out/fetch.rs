@@ -175,11 +175,11 @@ impl FetchedPoints {
 pub struct Get {
     /// The shards of hundreds of shard keys may be asked for the same IDs.
     ids: Arc<[PointId]>,
-    with_payload: PayloadSelector,
+    with_payload: Arc<PayloadSelector>,
     /// It applies to the shards of this node only.
     #[serde(skip)]
     payload_form: PayloadForm,
-    with_vectors: VectorSelector,
+    with_vectors: Arc<VectorSelector>,
     /// See [`Fetch::filter`]. It comes last in a message, which has one `Get`: nodes of the first version do not look there, and send
     /// none.
     #[serde(deserialize_with = "filter_if_sent")]
@@ -264,8 +264,8 @@ impl Fetch {
         let filter = self.filter.filter(|filter| shows_more && (needs_payload(filter) || needs_vectors(filter)));
         let is_whole = self.with_payload == PayloadSelector::All;
         let payload_form = if is_whole { route.context.payload_form } else { PayloadForm::Parsed };
-        let with_payload = if route.tenant.is_some() { PayloadSelector::All } else { self.with_payload };
-        let with_vectors = self.with_vectors;
+        let with_payload = Arc::new(if route.tenant.is_some() { PayloadSelector::All } else { self.with_payload });
+        let with_vectors = Arc::new(self.with_vectors);
         let get = |ids| Get {
             ids,
             with_payload: with_payload.clone(),

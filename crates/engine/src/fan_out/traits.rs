@@ -34,7 +34,7 @@ pub trait ShardRead: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 
     fn decode(bytes: &[u8]) -> postcard::Result<Vec<Self>> {
-        postcard::from_bytes(bytes)
+        crate::polled::take_polled(bytes).map(|(reads, _)| reads)
     }
 
     /// Whether the shard answers sooner than a job on another thread would start.

@@ -150,8 +150,10 @@ mod tests {
     fn a_shard_that_has_sent_no_candidate_for_some_rank_searches_by_itself() {
         let (using, filter, options, score_threshold) = Default::default();
         let (ranking, metric) = (Resolved::Sample, Metric::Dot);
-        let search =
-            LevelRead::new(Arc::new(Core { ranking, using, metric, filter, options, score_threshold, limit: 2 }), 2);
+        let search = LevelRead::new(
+            Arc::new(Core { feedback: None, ranking, using, metric, filter, options, score_threshold, limit: 2 }),
+            2,
+        );
         let rescored_ids = |first_ranks: [usize; 2]| {
             let candidate = |(id, first_rank)| Estimate {
                 hit: Hit { id: PointId::Num(id), version: 1, distance: 1.0 },

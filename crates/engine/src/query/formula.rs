@@ -1,6 +1,6 @@
 //! Evaluates formulas, one candidate at a time (docs/protocol.md, "Formulas"). Pure.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use quiver_model::datetime::Timestamp;
 use quiver_model::formula::{Decay, Expression, Formula, Variable};
@@ -97,14 +97,13 @@ impl<'a> CompiledFormula<'a> {
     }
 }
 
-/// Whether the expression, or a default's use, reads the payload.
-pub fn needs_payload(expression: &Expression) -> bool {
+/// Returns the top-level keys of the payload that the expression reads outside of its conditions.
+pub fn payload_keys(expression: &Expression) -> BTreeSet<&str> {
     match expression {
-        Expression::Variable(Variable::Payload(_))
-        | Expression::Condition(_)
-        | Expression::GeoDistance { .. }
-        | Expression::DatetimeKey(_) => true,
-        _ => expression.operands().into_iter().any(needs_payload),
+        Expression::Variable(Variable::Payload(path))
+        | Expression::GeoDistance { to: path, .. }
+        | Expression::DatetimeKey(path) => [path.first.as_str()].into(),
+        _ => expression.operands().into_iter().flat_map(payload_keys).collect(),
     }
 }
 

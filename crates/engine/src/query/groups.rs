@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
+use quiver_meter::Refusal;
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::filter::{FieldCondition, Match, Predicate};
 use quiver_model::payload::Segment;
@@ -18,7 +19,8 @@ use quiver_shard::ReadError;
 use serde_json::Value;
 
 use super::resolve::{Level, Resolved};
-use super::result_fields::ResultFields;
+use super::result_fields::{ResultFields, bare_bytes};
+use crate::checks::check_room_for_selector;
 use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
 use crate::merge::{Page, ScoredHit};
 use crate::reach::Reach;
@@ -78,10 +80,12 @@ impl Engine {
         self.admit_groups(&route, &request, options)?;
         self.infer_targets(&route, super::pending_vectors([&mut request.root]), options).await?;
         route.check_shown(&request.with_vectors)?;
+        check_room_for_selector(&request.with_payload)?;
         let lookup = match &request.with_lookup {
             Some(lookup) => {
                 let elsewhere = self.lookup_route(&route.context, &lookup.collection, Reach::All, options).await?;
                 elsewhere.check_shown(&lookup.with_vectors)?;
+                check_room_for_selector(&lookup.with_payload)?;
                 if route.context.is_dry_run() && elsewhere.collection.created_index != route.collection.created_index {
                     // The number of groups is not known yet.
                     self.take_for_read(&elsewhere, || 1)?;
@@ -95,8 +99,7 @@ impl Engine {
         let group_count = request.root.limit;
         let level = self.resolved(&route, request.root, options).await?;
         let grouping = Grouping { path: request.group_by, group_count, group_size: request.group_size };
-        quiver_meter::check_room_for_copy()?;
-        let filter = level.passed();
+        let filter = level.passed()?;
         let groups = self.grouped(&route, level, &grouping, options).await?;
 
         let fields = ResultFields { with_payload: request.with_payload, with_vectors: request.with_vectors };
@@ -139,20 +142,18 @@ impl Engine {
             };
             let mut groups: Vec<HitsOfGroup> = Vec::new();
             for least in PREFETCH_LIMITS {
-                // Otherwise one group that has few points would make it rescore all that the widest prefetches find.
-                if groups.len() == grouping.group_count && matches!(level.core.ranking, Resolved::Nearest(_)) {
-                    let inside = in_groups(&grouping.path, &Vec::from_iter(groups.iter().map(|(id, _)| id.clone())));
-                    for core in level.cores() {
-                        let own = core.filter.as_deref().cloned().unwrap_or_default();
-                        core.filter = Some(Arc::new(own.merged(inside.clone())));
-                        quiver_meter::poll()?;
-                    }
-                }
                 if !widen_prefetches(&mut level, least) && least > PREFETCH_LIMITS[0] {
                     continue;
                 }
-                let found = self.keyed(route, &level, take, grouping, options).await?;
-                groups = grouping.groups(&found.hits);
+                // Otherwise one group that has few points would make it rescore all that the widest prefetches find.
+                let found =
+                    if groups.len() == grouping.group_count && matches!(level.core.ranking, Resolved::Nearest(_)) {
+                        let ids: Vec<GroupId> = groups.iter().map(|(id, _)| id.clone()).collect();
+                        Box::pin(self.keyed_within(route, &level, &ids, grouping, options)).await?
+                    } else {
+                        self.keyed(route, &level, take, grouping, options).await?
+                    };
+                groups = grouping.groups(&found.hits)?;
                 if groups.iter().map(|(_, hits)| hits.len()).sum::<usize>() == wanted {
                     break;
                 }
@@ -163,7 +164,7 @@ impl Engine {
         let mut take = wanted.max(HITS_FIRST);
         let mut groups = loop {
             let found = self.keyed(route, &level, take, grouping, options).await?;
-            let groups = grouping.groups(&found.hits);
+            let groups = grouping.groups(&found.hits)?;
             if found.count < take {
                 return Ok(groups);
             }
@@ -180,7 +181,7 @@ impl Engine {
             Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(outside)));
             let found = self.keyed(route, &level, take, grouping, options).await?;
             is_last = found.count < take;
-            let others = grouping.others(found.hits, &groups);
+            let others = grouping.others(found.hits, &groups)?;
             groups.extend(others);
             take = take.saturating_mul(GROWTH);
         }
@@ -195,7 +196,7 @@ impl Engine {
             let inside = in_groups(&grouping.path, &short);
             Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(inside)));
             let found = self.keyed(route, &level, take, grouping, options).await?;
-            grouping.fill(&mut groups, &short, &found.hits);
+            grouping.fill(&mut groups, &short, &found.hits)?;
             if found.count < take {
                 return Ok(groups);
             }
@@ -212,7 +213,44 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Keys, Error> {
         let hits = self.run_level(route, level, Page { offset: 0, limit: take }, options).await?;
-        let (count, filter) = (hits.len(), level.passed());
+        self.keys_of(route, level, &hits, grouping, options).await
+    }
+
+    /// Like [`Engine::keyed`], for a level that rescores its prefetches. It rescores only the points of these groups.
+    async fn keyed_within(
+        &self,
+        route: &CollectionRoute,
+        level: &Level,
+        ids: &[GroupId],
+        grouping: &Grouping,
+        options: ReadOptions,
+    ) -> Result<Keys, Error> {
+        if is_indexed(route, &grouping.path) {
+            let (mut level, inside) = (level.clone(), in_groups(&grouping.path, ids));
+            for core in level.cores() {
+                let own = core.filter.as_deref().cloned().unwrap_or_default();
+                core.filter = Some(Arc::new(own.merged(inside.clone())));
+                quiver_meter::poll()?;
+            }
+            return self.keyed(route, &level, usize::MAX, grouping, options).await;
+        }
+        // A filter would read the payloads of the whole collection.
+        let (found, ids) = (self.run_prefetches(route, level, options).await?.concat(), HashSet::<_>::from_iter(ids));
+        let keyed = self.keys_of(route, level, &found, grouping, options).await?.hits.into_iter();
+        let inside = keyed.filter(|(_, own)| own.iter().any(|id| ids.contains(id))).map(|(hit, _)| hit).collect();
+        let hits = self.rank(route, level, &[inside], Page { offset: 0, limit: usize::MAX }, options).await?;
+        self.keys_of(route, level, &hits, grouping, options).await
+    }
+
+    async fn keys_of(
+        &self,
+        route: &CollectionRoute,
+        level: &Level,
+        hits: &[ScoredHit],
+        grouping: &Grouping,
+        options: ReadOptions,
+    ) -> Result<Keys, Error> {
+        let (count, filter) = (hits.len(), level.passed()?);
         let mut keyed = Vec::new();
         for chunk in hits.chunks(KEYS_POINTS_MAX) {
             let read = KeysRead { hits: chunk.to_vec(), filter: filter.clone(), path: grouping.path.clone() };
@@ -324,11 +362,13 @@ struct Grouping {
 
 impl Grouping {
     /// The groups of `hits` in the order of their best hits.
-    fn groups(&self, hits: &Keyed) -> Vec<HitsOfGroup> {
+    fn groups(&self, hits: &Keyed) -> Result<Vec<HitsOfGroup>, Refusal> {
         let mut places: HashMap<&GroupId, usize> = HashMap::new();
         let (mut groups, mut seen) = (Vec::<HitsOfGroup>::new(), HashSet::new());
         for (hit, ids) in hits {
             for id in ids {
+                // A point may be in thousands of groups.
+                quiver_meter::poll()?;
                 let next = groups.len();
                 let place = *places.entry(id).or_insert(next);
                 if place == next && next < self.group_count {
@@ -339,22 +379,23 @@ impl Grouping {
                 }
             }
         }
-        groups
+        Ok(groups)
     }
 
     /// As [`Grouping::groups`], without those that are known.
-    fn others(&self, mut hits: Keyed, known: &[HitsOfGroup]) -> Vec<HitsOfGroup> {
+    fn others(&self, mut hits: Keyed, known: &[HitsOfGroup]) -> Result<Vec<HitsOfGroup>, Refusal> {
         let known: HashSet<&GroupId> = known.iter().map(|(id, _)| id).collect();
         hits.iter_mut().for_each(|(_, ids)| ids.retain(|id| !known.contains(id)));
         self.groups(&hits)
     }
 
     /// Replaces the hits of the groups `short` by those among `hits`, which are all in one of these groups.
-    fn fill(&self, groups: &mut [HitsOfGroup], short: &[GroupId], hits: &Keyed) {
+    fn fill(&self, groups: &mut [HitsOfGroup], short: &[GroupId], hits: &Keyed) -> Result<(), Refusal> {
         let short: HashSet<&GroupId> = short.iter().collect();
         let (mut members_of, mut seen) = (HashMap::<&GroupId, Vec<ScoredHit>>::new(), HashSet::new());
         for (hit, ids) in hits {
             for id in ids.iter().filter(|id| short.contains(id)) {
+                quiver_meter::poll()?;
                 self.add(members_of.entry(id).or_default(), &mut seen, (id, hit));
             }
         }
@@ -364,6 +405,7 @@ impl Grouping {
                 *members = found;
             }
         }
+        Ok(())
     }
 
     /// Adds a hit, unless the group is full or has its id: with `order_by` a point may occur more than once, and an id may be
@@ -461,14 +503,21 @@ impl FetchRead for GroupFieldsRead {
     type Output = Vec<(GroupId, Vec<ScoredPoint>)>;
 
     fn fetch(&self) -> Option<Fetch> {
-        let hits: Vec<ScoredHit> = self.groups.iter().flat_map(|(_, hits)| hits.iter().cloned()).collect();
-        self.fields.fetch(&hits, self.filter.as_ref())
+        self.fields.fetch(self.groups.iter().flat_map(|(_, hits)| hits), self.filter.as_ref())
     }
 
-    fn finish(&self, mut found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
-        let with_fields = |(id, hits): &HitsOfGroup| (id.clone(), self.fields.with_fields(hits.clone(), &mut found));
+    fn result_bytes(&self) -> usize {
+        self.groups.iter().map(|(_, hits)| bare_bytes(hits)).sum()
+    }
+
+    fn finish(&self, mut found: FetchedPoints, stop: &Stop) -> Result<Self::Output, ReadError> {
+        let mut groups = Vec::with_capacity(self.groups.len());
+        for (id, hits) in &self.groups {
+            groups.push((id.clone(), self.fields.with_fields(hits.clone(), &mut found, stop)?));
+        }
         // All hits of a group may have been deleted or changed.
-        Ok(self.groups.iter().map(with_fields).filter(|(_, hits)| !hits.is_empty()).collect())
+        groups.retain(|(_, hits)| !hits.is_empty());
+        Ok(groups)
     }
 }
 
@@ -515,10 +564,10 @@ mod tests {
             (hit(3), vec![id(7), id(5)]),
             (hit(4), vec![id(6)]),
         ];
-        assert_eq!(grouping.groups(&hits), [(id(5), vec![hit(1), hit(2)]), (id(6), vec![hit(2), hit(4)])]);
+        assert_eq!(grouping.groups(&hits).unwrap(), [(id(5), vec![hit(1), hit(2)]), (id(6), vec![hit(2), hit(4)])]);
         // A point that occurs twice is in a group once.
         let twice = vec![(hit(1), vec![id(5)]), (hit(1), vec![id(5)]), (hit(2), vec![id(5)])];
-        assert_eq!(grouping.groups(&twice), [(id(5), vec![hit(1), hit(2)])]);
+        assert_eq!(grouping.groups(&twice).unwrap(), [(id(5), vec![hit(1), hit(2)])]);
     }
 
     #[test]
@@ -528,7 +577,7 @@ mod tests {
         let id = GroupId::Unsigned;
         let mut groups = vec![(id(5), vec![hit(1), hit(2)]), (id(6), vec![hit(2)])];
         let hits = vec![(hit(2), vec![id(6), id(5)]), (hit(7), vec![id(5), id(6)]), (hit(8), vec![id(6)])];
-        grouping.fill(&mut groups, &[id(6)], &hits);
+        grouping.fill(&mut groups, &[id(6)], &hits).unwrap();
         assert_eq!(groups, [(id(5), vec![hit(1), hit(2)]), (id(6), vec![hit(2), hit(7)])]);
     }
 }

@@ -154,9 +154,16 @@ impl Lookups {
     pub(super) fn of_next_request(&mut self) -> Result<Examples, Error> {
         let Wanted { points, excluded } = self.of_requests.next().transpose()?.unwrap_or_default();
         let vector = |(number, id): (usize, PointId)| {
+            // A short request may name a large vector many times.
+            quiver_meter::poll()?;
             self.places.get(number).ok_or(Error::PointNotFound { id: id.clone() }).and_then(|place| place.vector(&id))
         };
-        Ok(Examples { vectors: points.into_iter().map(vector).collect::<Result<_, _>>()?, excluded })
+        let vectors: Vec<Vector> = points.into_iter().map(vector).collect::<Result<_, _>>()?;
+        if vectors.len() > 1 {
+            // They are averaged, or copied for a search each.
+            quiver_meter::check_room_for_copy()?;
+        }
+        Ok(Examples { vectors, excluded })
     }
 }
 

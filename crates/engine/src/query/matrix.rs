@@ -63,6 +63,7 @@ impl Engine {
             options: SearchOptions::default(),
             score_threshold: None,
             limit: sample,
+            feedback: None,
         };
         let sampled = LevelRead::new(Arc::new(core), sample);
         let mut hits = self.gather_one(&route, sampled, options).await?;

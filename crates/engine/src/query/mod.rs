@@ -19,6 +19,7 @@
 mod batch;
 mod corpus;
 mod estimates;
+mod feedback;
 mod formula;
 mod fusion;
 pub mod groups;
@@ -39,7 +40,7 @@ mod words;
 
 pub use corpus::{CorpusCounts, TextCounts};
 pub use formula::FormulaError;
-pub use formula::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
+pub use formula::{Candidate, CompiledFormula, PrefetchScores, payload_keys};
 pub use reads::{LevelRead, in_order};
 pub use rescoring::FormulaRead;
 pub use resolve::Level;
@@ -90,7 +91,6 @@ impl Engine {
         Box::pin(async move {
             // An attempt rewrites its copy of the requests for the collection that it finds, and moves the vectors and filters on to
             // the search threads. A retry may find another collection, so it needs the originals.
-            quiver_meter::check_room_for_copy()?;
             let mut results: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
                 let attempt = |route| Box::pin(self.query_each_once(route, scope, requests.to_vec(), options));
                 let found = self

@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::estimates::{self, Shortlist};
 use super::resolve::{Core, Resolved};
-use super::result_fields::ResultFields;
+use super::result_fields::{ResultFields, bare_bytes};
 use crate::explain::{Outline, ShardAnswer};
 use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, Step, and_unexpired};
 use crate::merge::{Page, ScoreCutoff, ScoredHit, first_ids, ranked, trimmed};
+use crate::polled::take_polled;
 use crate::several::Origins;
 use crate::{Error, Tenant};
 
@@ -303,8 +304,8 @@ impl ShardRead for LevelRead {
     }
 
     fn decode(bytes: &[u8]) -> postcard::Result<Vec<LevelRead>> {
-        let (mut reads, rest): (Vec<LevelRead>, _) = postcard::take_from_bytes(bytes)?;
-        let (fields, rest): (Vec<Option<ResultFields>>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+        let (mut reads, rest): (Vec<LevelRead>, _) = take_polled(bytes)?;
+        let (fields, rest): (Vec<Option<ResultFields>>, _) = take_polled(rest).unwrap_or_default();
         let may_estimate: Vec<bool> = postcard::from_bytes(rest).unwrap_or_default();
         reads.iter_mut().zip(may_estimate).for_each(|(read, may_estimate)| read.may_estimate = may_estimate);
         reads.iter_mut().zip(fields).for_each(|(read, fields)| read.fields = fields);
@@ -508,16 +509,16 @@ impl FanOutRead for PlainRead {
         }
         let hits = self.level.best_of(parts, self.page, context.origins);
         let fetch = self.fields.fetch(&hits, self.level.core.filter.as_ref());
-        Ok(Merged { fetch, fetched, result_bytes: hits.len() * size_of::<ScoredPoint>(), value: hits })
+        Ok(Merged { fetch, fetched, result_bytes: bare_bytes(&hits), value: hits })
     }
 
     fn finish(
         &self,
         hits: Vec<ScoredHit>,
         mut found: FetchedPoints,
-        _stop: &Stop,
+        stop: &Stop,
     ) -> Result<Vec<ScoredPoint>, ReadError> {
-        Ok(self.fields.with_fields(hits, &mut found))
+        self.fields.with_fields(hits, &mut found, stop)
     }
 }
 

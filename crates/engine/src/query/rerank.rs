@@ -40,7 +40,7 @@ impl Engine {
             let why = format!("at most {CANDIDATES_MAX} points are reranked, and the prefetches found {count}");
             return Err(wrong_input(why));
         }
-        let read = PassagesRead { hits: hits.clone(), filter: level.passed(), fields: rerank.fields.clone() };
+        let read = PassagesRead { hits: hits.clone(), filter: level.passed()?, fields: rerank.fields.clone() };
         let (mut scored, passages): (Vec<ScoredHit>, Vec<String>) =
             self.gather_one(route, read, options).await?.into_iter().unzip();
         let trace = &route.context.trace;

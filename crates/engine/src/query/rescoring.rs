@@ -10,7 +10,7 @@ use quiver_model::{Condition, PointId, PointVersion};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
-use super::formula::{Candidate, CompiledFormula, FormulaError, PrefetchScores, needs_payload};
+use super::formula::{Candidate, CompiledFormula, FormulaError, PrefetchScores, payload_keys};
 use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, PartOf, ShardRead};
 use crate::merge::ScoredHit;
 use crate::{Error, Tenant};
@@ -43,9 +43,9 @@ impl ShardRead for FormulaRead {
         let mut hits = Vec::with_capacity(ids.len());
         let mut failure = None;
         let expression = &self.formula.expression;
-        let needed = (&expression.conditions()[..], needs_payload(expression));
+        let needed = (&expression.conditions()[..], Some(payload_keys(expression)));
         let formula = CompiledFormula::new(&self.formula);
-        shard.inspect(&ids, needed, stop, &mut |point| {
+        shard.inspect_keys(&ids, needed, stop, &mut |point| {
             let Some(scores) = self.candidates.get(&point.id) else { return true };
             match formula.evaluate(&Candidate { scores, payload: point.payload, holds: point.holds }) {
                 Ok(score) => hits.push(Rescored { id: point.id.clone(), version: point.version, score }),

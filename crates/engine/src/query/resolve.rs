@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::QueryPlan;
 use super::corpus::{for_each_sparse, has_idf};
+use super::feedback::FeedbackScores;
 use super::lookups::{Examples, Lookups, needs_lookup};
 use super::result_fields::ResultFields;
 use super::typos::Correction;
-use crate::checks::{check_shape, check_vector};
+use crate::checks::{check_room_for_selector, check_shape, check_vector};
 use crate::merge::Page;
 use crate::route::CollectionRoute;
 use crate::strict::condition_count;
@@ -66,6 +67,9 @@ pub struct Core {
     pub(super) options: SearchOptions,
     pub(super) score_threshold: Option<f32>,
     pub(super) limit: usize,
+    /// It is present until it has become the pairs of the ranking.
+    #[serde(skip)]
+    pub(super) feedback: Option<FeedbackScores>,
 }
 
 /// What a level ranks by, with vectors in the place of point ids.
@@ -161,6 +165,7 @@ impl Engine {
         }
         let plan = |QueryRequest { root, offset, with_payload, with_vectors, with_prefetch_scores, .. }| {
             route.check_shown(&with_vectors)?;
+            check_room_for_selector(&with_payload)?;
             // Random points have no order in which others could be skipped.
             let offset = if matches!(root.ranking, Ranking::Sample) { 0 } else { offset };
             let page = Page { offset, limit: root.limit };
@@ -198,6 +203,9 @@ impl Engine {
         mut cores: Vec<&mut Core>,
         options: ReadOptions,
     ) -> Result<(), Error> {
+        if cores.iter().any(|core| core.feedback.is_some()) {
+            Box::pin(self.weigh_feedback(&mut cores, options)).await?;
+        }
         self.count_corpora(route, &mut cores, options).await?;
         for core in cores {
             if let Some(count) = core.options.max_sparse_dims {
@@ -228,7 +236,7 @@ fn tree(
 ) -> Result<Level, Error> {
     // Points that are searched by are excluded at every level.
     let filter = (!excluded.is_empty()).then(|| Arc::new(Filter::default().excluding(excluded)));
-    Resolving { route, found: vectors.into_iter(), with_prefetch_scores }.level(root, filter)
+    Resolving { route, found: vectors.into_iter(), feedback: None, with_prefetch_scores }.level(root, filter)
 }
 
 /// Whether the level compares vectors.
@@ -240,6 +248,8 @@ fn is_of_vector(ranking: &Resolved) -> bool {
 struct Resolving<'a, I> {
     route: &'a CollectionRoute,
     found: I,
+    /// That of the ranking which was resolved last.
+    feedback: Option<FeedbackScores>,
     with_prefetch_scores: bool,
 }
 
@@ -256,7 +266,7 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
             (Some(above), Some(own)) => Some(Arc::new(own.merged(Arc::unwrap_or_clone(above)))),
             (above, own) => above.or(own.map(Arc::new)),
         };
-        let ranking = self.ranking(ranking, &using)?;
+        let (ranking, feedback) = (self.ranking(ranking, &using)?, self.feedback.take());
         if let Resolved::Fusion(fusion) = &ranking
             && let Some(weights) = fusion.weights()
             && weights.len() != prefetch.len()
@@ -276,7 +286,7 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
         let is_quantized =
             by_name.get(&using).is_some_and(|params| self.route.collection.config.quantization_of(params).is_some());
         let options = SearchOptions { rescores: options.rescores.filter(|_| is_quantized), ..options };
-        let core = Core { ranking, using, metric, filter: filter.clone(), options, score_threshold, limit };
+        let core = Core { feedback, ranking, using, metric, filter: filter.clone(), options, score_threshold, limit };
         let prefetches: Result<Vec<Level>, Error> =
             prefetch.into_iter().map(|level| self.level(level, filter.clone())).collect();
         Ok(Level { prefetches: prefetches?, core: Arc::new(core), with_prefetch_scores: self.with_prefetch_scores })
@@ -323,8 +333,8 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
                     examples.push(self.checked(example, using)?);
                     scores.push(score);
                 }
-                let pairs = feedback_pairs(&scores, feedback.b, feedback.c);
-                Resolved::Custom(Scoring::Feedback { target, examples, a: feedback.a, pairs })
+                self.feedback = Some(FeedbackScores { scores, b: feedback.b, c: feedback.c });
+                Resolved::Custom(Scoring::Feedback { target, examples, a: feedback.a, pairs: Vec::new() })
             }
             Ranking::Text { query, k, b, is_fuzzy } => {
                 let key = using.parse().map_err(|_| Error::TextFieldNeeded)?;
@@ -369,23 +379,6 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
             |ContextPair { positive, negative }| Ok((self.checked(positive, using)?, self.checked(negative, using)?));
         context.into_iter().map(pair).collect()
     }
-}
-
-/// Returns pairs of examples by their positions, each with the weight of the difference between their similarities (docs/protocol.md,
-/// "Relevance feedback"). The formula has a term for every two examples. Their sum is the same if each example is paired only with the first
-/// one, and gets the weights of all its own pairs.
-fn feedback_pairs(scores: &[f32], b: f32, c: f32) -> Vec<(usize, usize, f32)> {
-    let mut weights = vec![0.0; scores.len()];
-    for (i, j) in (0..scores.len()).flat_map(|i| (0..i).map(move |j| (i, j))) {
-        let difference = scores[i] - scores[j];
-        if difference != 0.0 {
-            let weight = f64::from(difference.abs().powf(b) * c * difference.signum());
-            weights[i] += weight;
-            weights[j] -= weight;
-        }
-    }
-    let pairs = weights.into_iter().enumerate().skip(1).filter(|(_, weight)| *weight != 0.0);
-    pairs.map(|(i, weight)| (i, 0, weight as f32)).collect()
 }
 
 /// The mean of the positive examples, or twice that minus the mean of the negative ones if there are any. `None`: the vectors

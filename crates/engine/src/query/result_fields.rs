@@ -33,20 +33,30 @@ impl ResultFields {
     }
 
     /// The fields of `hits`, which were found by `filter`, to be fetched.
-    pub(super) fn fetch(&self, hits: &[ScoredHit], filter: Option<&Arc<Filter>>) -> Option<Fetch> {
+    pub(super) fn fetch<'a>(
+        &self,
+        hits: impl IntoIterator<Item = &'a ScoredHit>,
+        filter: Option<&Arc<Filter>>,
+    ) -> Option<Fetch> {
         if self.is_bare() {
             return None;
         }
-        let of = FetchOf::Hits(hits.iter().map(|hit| (hit.place, hit.id.clone())).collect());
+        let of = FetchOf::Hits(hits.into_iter().map(|hit| (hit.place, hit.id.clone())).collect());
         let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
         Some(Fetch { of, filter: filter.cloned(), with_payload, with_vectors })
     }
 
     /// Attaches payload and vectors. Points that were not fetched are left out: they were deleted or changed since they were found.
-    pub(super) fn with_fields(&self, hits: Vec<ScoredHit>, found: &mut FetchedPoints) -> Vec<ScoredPoint> {
+    pub(super) fn with_fields(
+        &self,
+        hits: Vec<ScoredHit>,
+        found: &mut FetchedPoints,
+        stop: &Stop,
+    ) -> Result<Vec<ScoredPoint>, ReadError> {
         let is_bare = self.is_bare();
         let mut points = Vec::with_capacity(hits.len());
         for ScoredHit { id, version, score, order_value, place, prefetch, .. } in hits {
+            stop.poll()?;
             let (payload, vectors) = if is_bare {
                 (None, None)
             } else {
@@ -68,8 +78,13 @@ impl ResultFields {
                 highlight: None,
             });
         }
-        points
+        Ok(points)
     }
+}
+
+/// Returns the size of these hits in a response, without their payloads and vectors.
+pub(super) fn bare_bytes(hits: &[ScoredHit]) -> usize {
+    hits.iter().map(|hit| size_of::<ScoredPoint>() + hit.id.as_text().map_or(0, str::len)).sum()
 }
 
 /// Fetches payload and vectors of hits.
@@ -95,10 +110,10 @@ impl FetchRead for ResultFieldsRead {
     }
 
     fn result_bytes(&self) -> usize {
-        self.hits.len() * size_of::<ScoredPoint>()
+        bare_bytes(&self.hits)
     }
 
-    fn finish(&self, mut found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredPoint>, ReadError> {
-        Ok(self.fields.with_fields(self.hits.clone(), &mut found))
+    fn finish(&self, mut found: FetchedPoints, stop: &Stop) -> Result<Vec<ScoredPoint>, ReadError> {
+        self.fields.with_fields(self.hits.clone(), &mut found, stop)
     }
 }

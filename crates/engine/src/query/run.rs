@@ -42,11 +42,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<ScoredPoint>, Error> {
         let hits = page.cut(self.run_level(&route, &root, page, options).await?);
-        if root.prefetches.len() > 1 {
-            // The filters of all prefetches are copied into one.
-            quiver_meter::check_room_for_copy()?;
-        }
-        self.gather_one(&route, ResultFieldsRead { hits, filter: root.passed(), fields }, options).await
+        self.gather_one(&route, ResultFieldsRead { hits, filter: root.passed()?, fields }, options).await
     }
 
     /// The best hits of a level, as many as the page needs.
@@ -75,7 +71,7 @@ impl Engine {
     }
 
     /// The best hits of a level that one read does not answer. `lists`: the results of its prefetches.
-    async fn rank(
+    pub(super) async fn rank(
         &self,
         route: &CollectionRoute,
         level: &Level,
@@ -110,7 +106,7 @@ impl Engine {
     }
 
     /// The results of a level's prefetches, each cut to its own limit.
-    async fn run_prefetches(
+    pub(super) async fn run_prefetches(
         &self,
         route: &CollectionRoute,
         level: &Level,
@@ -165,18 +161,20 @@ impl Level {
     }
 
     /// What its hits have passed: the filter of one of the lowest levels. `None`: any point may be among them.
-    pub fn passed(&self) -> Option<Arc<Filter>> {
+    pub fn passed(&self) -> Result<Option<Arc<Filter>>, Error> {
         if self.prefetches.is_empty() {
-            return self.core.filter.clone();
+            return Ok(self.core.filter.clone());
         }
-        let mut passed: Vec<Arc<Filter>> = self.prefetches.iter().map(Level::passed).collect::<Option<_>>()?;
+        let passed: Option<Vec<Arc<Filter>>> = self.prefetches.iter().map(Level::passed).collect::<Result<_, _>>()?;
+        let Some(mut passed) = passed else { return Ok(None) };
         // Often it is that of the level above.
         passed.dedup_by(|a, b| Arc::ptr_eq(a, b) || a == b);
         if let [only] = passed.as_slice() {
-            return Some(Arc::clone(only));
+            return Ok(Some(Arc::clone(only)));
         }
-        let any = passed.into_iter().map(|filter| Condition::Filter(Box::new(Arc::unwrap_or_clone(filter))));
-        Some(Arc::new(Filter { should: any.collect(), ..Filter::default() }))
+        let copy = |filter| quiver_meter::poll().map(|()| Condition::Filter(Box::new(Arc::unwrap_or_clone(filter))));
+        let should = passed.into_iter().map(copy).collect::<Result<_, _>>()?;
+        Ok(Some(Arc::new(Filter { should, ..Filter::default() })))
     }
 }
 

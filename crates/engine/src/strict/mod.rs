@@ -37,7 +37,7 @@ use quiver_model::{
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_room_for_text, check_room_for_words};
+use crate::checks::{Concurrency, check_room_for_text, check_room_for_words};
 use crate::fan_out::ShardRead;
 use crate::read::{ANY_REPLICA, Count};
 use crate::route::CollectionRoute;
@@ -168,11 +168,14 @@ impl Engine {
 
     fn admit_level(&self, route: &CollectionRoute, level: &QueryLevel) -> Result<(), Error> {
         self.admit_filter(route, level.filter.as_ref())?;
+        if let Some(quiver_model::query::IdfCorpus::Filter(corpus)) = &level.options.idf {
+            check_room_for_words(Some(corpus), self.concurrency(route))?;
+        }
         match &level.ranking {
-            Ranking::Text { query, .. } => check_room_for_text(query, self.shards_at_once(route))?,
+            Ranking::Text { query, .. } => check_room_for_text(query, self.concurrency(route))?,
             Ranking::Formula(formula) => {
                 let must = formula.expression.conditions().into_iter().cloned().collect();
-                check_room_for_words(Some(&Filter { must, ..Filter::default() }), self.shards_at_once(route))?;
+                check_room_for_words(Some(&Filter { must, ..Filter::default() }), self.concurrency(route))?;
             }
             _ => {}
         }
@@ -181,11 +184,12 @@ impl Engine {
 
     fn admit_filter(&self, route: &CollectionRoute, filter: Option<&Filter>) -> Result<(), Error> {
         self.note_filter(route, filter);
-        Ok(check_room_for_words(filter, self.shards_at_once(route))?)
+        Ok(check_room_for_words(filter, self.concurrency(route))?)
     }
 
-    fn shards_at_once(&self, route: &CollectionRoute) -> usize {
-        route.shards.len().min(self.search_thread_count())
+    fn concurrency(&self, route: &CollectionRoute) -> Concurrency {
+        let threads = self.search_thread_count();
+        Concurrency { shards: route.shards.len().min(threads), threads }
     }
 
     /// Takes what a read costs from the rate limits.

@@ -104,6 +104,7 @@ pub(super) fn element(index: u64, len: usize) -> Option<usize> {
 }
 
 fn parse(text: &str) -> Option<Path> {
+    const UNPOLLED_STEPS: usize = 1_000;
     let (first, mut left) = parse_key(text)?;
     let mut rest = Vec::new();
     while !left.is_empty() {
@@ -120,6 +121,10 @@ fn parse(text: &str) -> Option<Path> {
             };
             (segment, after)
         };
+        // The error of the request then comes from its account.
+        if rest.len() > UNPOLLED_STEPS && quiver_meter::poll().is_err() {
+            return None;
+        }
         rest.push(segment);
         left = after;
     }

@@ -2,10 +2,10 @@
 //!
 //! A parsed payload takes up to sixty times the memory of its text, and applying a log entry must not depend on having that much.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::{Path, Payload, Segment};
@@ -34,8 +34,8 @@ pub struct TextEdit {
 }
 
 enum Action {
-    /// The text of each new member. `None` removes the member.
-    Merge(BTreeMap<String, Option<String>>),
+    /// It has the text of each new member, and the keys of the members to remove.
+    Merge(BTreeMap<String, String>, BTreeSet<String>),
     Replace(Vec<u8>),
     /// The paths are sorted.
     Remove(Vec<Vec<Segment>>),
@@ -44,10 +44,11 @@ enum Action {
 impl TextEdit {
     /// Does what [`Payload::merge_at`] does, or [`Payload::merge`] without a path.
     pub fn merge(path: Option<&Path>, changes: &Payload) -> TextEdit {
-        let text = |value: &Value| (!value.is_null()).then(|| value.to_string());
-        let members: BTreeMap<_, _> = changes.0.iter().map(|(key, value)| (key.clone(), text(value))).collect();
+        let (removed, new): (Vec<_>, Vec<_>) = changes.0.iter().partition(|(_, value)| value.is_null());
+        let new = new.into_iter().map(|(key, value)| (key.clone(), value.to_string())).collect();
+        let removed = removed.into_iter().map(|(key, _)| key.clone()).collect();
         let (path, text_bytes) = (path.map(segments).unwrap_or_default(), changes.to_json().len());
-        TextEdit { path, text_bytes, action: Action::Merge(members) }
+        TextEdit { path, text_bytes, action: Action::Merge(new, removed) }
     }
 
     /// Does what [`Payload::replace_at`] does.
@@ -110,12 +111,15 @@ impl Output {
         match path.split_first() {
             None => self.act(value, action),
             Some((Segment::Key(wanted), rest)) => {
-                let mut members = members(value)?;
-                members.entry(wanted.clone()).or_insert("null");
-                self.object(members, |output, key, value| match key == wanted {
-                    true => output.change(value, rest, action),
-                    false => output.push(value),
-                })
+                let members = members(value, [wanted].into_iter());
+                self.object(
+                    members,
+                    |_| true,
+                    |output, key, value| match key == wanted {
+                        true => output.change(value, rest, action),
+                        false => output.push(value),
+                    },
+                )
             }
             Some((segment, rest)) => self.array(value, |output, index, value| {
                 match [Segment::Each, Segment::Index(index)].contains(segment) {
@@ -128,53 +132,56 @@ impl Output {
 
     fn act(&mut self, value: &str, action: &Action) -> Written {
         match action {
-            Action::Merge(changes) => {
-                let mut members = members(value)?;
-                for (key, change) in changes {
-                    match change {
-                        Some(text) => members.insert(key.clone(), text),
-                        None => members.remove(key),
-                    };
-                }
-                self.object(members, |output, _, value| output.push(value))
-            }
+            Action::Merge(new, removed) => self.object(
+                members(value, new.keys()),
+                |key| !removed.contains(key),
+                |output, key, value| output.push(new.get(key).map_or(value, String::as_str)),
+            ),
             Action::Replace(text) => self.push(text),
-            Action::Remove(paths) => self.remove(value, paths.iter().map(Vec::as_slice).collect()),
+            Action::Remove(paths) => self.remove(value, &[paths], 0),
         }
     }
 
-    /// Appends `value` without what is at these paths.
-    fn remove(&mut self, value: &str, mut paths: Vec<&[Segment]>) -> Written {
-        paths.retain(|path| !path.is_empty());
-        paths.sort_unstable();
-        let after = |segment: Segment| {
-            let first = paths.partition_point(|path| path[0] < segment);
-            paths[first..].iter().take_while(move |path| path[0] == segment).map(|path| &path[1..])
+    /// Appends `value` without what is at these paths. Each list is sorted, and its paths begin with the same `depth` steps, which lead to `value`.
+    fn remove(&mut self, value: &str, lists: &[&[Vec<Segment>]], depth: usize) -> Written {
+        let after = |step: Segment| {
+            let ranges = lists.iter().map(move |paths| {
+                let first = paths.partition_point(|path| path.get(depth) < Some(&step));
+                &paths[first..paths.partition_point(|path| path.get(depth) <= Some(&step))]
+            });
+            ranges.filter(|paths| !paths.is_empty())
         };
-        let ends_with = |segment| after(segment).next().is_some_and(<[Segment]>::is_empty);
-        match value.as_bytes().first().filter(|_| !paths.is_empty()) {
-            Some(b'{') => {
-                let mut members = members(value)?;
-                members.retain(|key, _| !ends_with(Segment::Key(key.clone())));
-                self.object(members, |output, key, value| {
-                    output.remove(value, after(Segment::Key(key.into())).collect())
-                })
-            }
+        let ends_with = |step| after(step).any(|paths| paths[0].len() == depth + 1);
+        let go_on = lists.iter().any(|paths| paths.last().is_some_and(|path| path.len() > depth));
+        match value.as_bytes().first().filter(|_| go_on) {
+            Some(b'{') => self.object(
+                members(value, std::iter::empty()),
+                |key| !ends_with(Segment::Key(key.into())),
+                |output, key, value| output.remove(value, &Vec::from_iter(after(Segment::Key(key.into()))), depth + 1),
+            ),
             Some(b'[') if ends_with(Segment::Each) => self.push("[]"),
             Some(b'[') => self.array(value, |output, index, value| {
-                output.remove(value, after(Segment::Index(index)).chain(after(Segment::Each)).collect())
+                let lists = Vec::from_iter(after(Segment::Index(index)).chain(after(Segment::Each)));
+                output.remove(value, &lists, depth + 1)
             }),
             _ => self.push(value),
         }
     }
 
-    fn object(&mut self, members: Members<'_>, write: impl Fn(&mut Output, &str, &str) -> Written) -> Written {
+    fn object<'a>(
+        &mut self,
+        members: impl Iterator<Item = serde_json::Result<Member<'a>>>,
+        is_kept: impl Fn(&str) -> bool,
+        write: impl Fn(&mut Output, &str, &str) -> Written,
+    ) -> Written {
         self.push("{")?;
-        for (nth, (key, value)) in members.iter().enumerate() {
+        let kept = members.filter(|member| member.as_ref().map_or(true, |(key, _)| is_kept(key)));
+        for (nth, member) in kept.enumerate() {
+            let (key, value) = member?;
             self.push(if nth > 0 { "," } else { "" })?;
-            serde_json::to_writer(&mut self.text, key)?;
+            serde_json::to_writer(&mut self.text, &key)?;
             self.push(":")?;
-            write(self, key, value)?;
+            write(self, &key, value)?;
         }
         self.push("}")
     }
@@ -184,29 +191,54 @@ impl Output {
         self.push("[")?;
         let mut rest = value.strip_prefix('[').unwrap_or("]");
         for index in 0.. {
-            rest = rest.trim_start_matches(|letter: char| letter == ',' || letter.is_ascii_whitespace());
-            if rest.starts_with(']') {
-                break;
-            }
-            let element = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest))?.get();
+            let Some(element) = take_value(&mut rest)? else { break };
             self.push(if index > 0 { "," } else { "" })?;
             write(self, index, element)?;
-            rest = &rest[element.len()..];
         }
         self.push("]")
     }
 }
 
-/// The text of each member of an object.
-type Members<'a> = BTreeMap<String, &'a str>;
+/// The key of a member, and the text of its value.
+type Member<'a> = (Cow<'a, str>, &'a str);
 
-/// A value that is not an object has no members.
-fn members(value: &str) -> serde_json::Result<Members<'_>> {
-    if !value.starts_with('{') {
-        return Ok(Members::new());
+/// Iterates over the members of an object, which are sorted in every stored payload. Those of the sorted keys `added` that it lacks come in
+/// their places, with the value `null`. A value that is not an object has no members.
+fn members<'a>(
+    value: &'a str,
+    added: impl Iterator<Item = &'a String>,
+) -> impl Iterator<Item = serde_json::Result<Member<'a>>> {
+    let mut rest = value.strip_prefix('{').unwrap_or("}");
+    let mut stored = std::iter::from_fn(move || take_member(&mut rest).transpose()).peekable();
+    let mut added = added.peekable();
+    std::iter::from_fn(move || {
+        let next = match stored.peek() {
+            Some(Ok((key, _))) => Some(&**key),
+            Some(Err(_)) => return stored.next(),
+            None => None,
+        };
+        match added.next_if(|key| next.is_none_or(|next| key.as_str() <= next)) {
+            Some(key) if Some(key.as_str()) != next => Some(Ok((key.into(), "null"))),
+            _ => stored.next(),
+        }
+    })
+}
+
+fn take_member<'a>(rest: &mut &'a str) -> serde_json::Result<Option<Member<'a>>> {
+    let Some(key) = take_value(rest)? else { return Ok(None) };
+    let key = serde_json::from_str(key).map(Cow::Borrowed).or_else(|_| serde_json::from_str(key).map(Cow::Owned))?;
+    Ok(take_value(rest)?.map(|value| (key, value)))
+}
+
+/// Takes the next key or value of an object or array from the rest of its text. It returns `None` at the closing bracket.
+fn take_value<'a>(rest: &mut &'a str) -> serde_json::Result<Option<&'a str>> {
+    *rest = rest.trim_start_matches(|letter: char| matches!(letter, ',' | ':') || letter.is_ascii_whitespace());
+    if rest.starts_with([']', '}']) {
+        return Ok(None);
     }
-    let members: BTreeMap<String, &RawValue> = serde_json::from_str(value)?;
-    Ok(members.into_iter().map(|(key, value)| (key, value.get())).collect())
+    let value = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest))?.get();
+    *rest = &rest[value.len()..];
+    Ok(Some(value))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
-use super::tokens::Tokens;
+use super::tokens::Texts;
 use quiver_text::Tokenizer;
 
 /// The definition of a field index. Separate from the index, so that payloads are read without locking it.
@@ -46,8 +46,7 @@ pub(super) enum Values {
     Instants(Vec<Timestamp>),
     Uuids(Vec<Uuid>),
     GeoPoints(Vec<GeoPoint>),
-    /// The tokens of each text.
-    Texts(Vec<Tokens>),
+    Texts(Texts),
 }
 
 impl FieldSpec {
@@ -91,10 +90,10 @@ impl FieldSpec {
         }
     }
 
-    fn tokens(&self, text: &str) -> Tokens {
-        let mut tokens = Tokens::default();
-        self.tokenizer().into_iter().for_each(|tokenizer| tokenizer.each_token(text, |token| tokens.push(&token)));
-        tokens
+    fn add_text(&self, text: &str, texts: &mut Texts) {
+        texts.push(|add| {
+            self.tokenizer().into_iter().for_each(|tokenizer| tokenizer.each_token(text, |token| add(&token)))
+        });
     }
 
     /// What the path selects in `payload`.
@@ -148,7 +147,7 @@ impl FieldValues {
             FieldIndexKind::Integer(_) => Values::Integers(Vec::new()),
             FieldIndexKind::Float => Values::Floats(Vec::new()),
             FieldIndexKind::Geo => Values::GeoPoints(Vec::new()),
-            FieldIndexKind::Text(_) => Values::Texts(Vec::new()),
+            FieldIndexKind::Text(_) => Values::Texts(Texts::default()),
             FieldIndexKind::Bool => Values::Bools(Vec::new()),
             FieldIndexKind::Datetime | FieldIndexKind::Expiry(_) => Values::Instants(Vec::new()),
             FieldIndexKind::Uuid => Values::Uuids(Vec::new()),
@@ -175,7 +174,7 @@ impl FieldValues {
                 taken(all, parsed.map(|(_, uuid)| uuid)) && is_plain
             }
             Values::GeoPoints(all) => taken(all, geo_point(element)),
-            Values::Texts(all) => taken(all, element.as_str().map(|text| spec.tokens(text))),
+            Values::Texts(all) => element.as_str().map(|text| spec.add_text(text, all)).is_some(),
         };
         self.has_other |= !is_of_kind;
     }
@@ -196,7 +195,9 @@ impl FieldValues {
             Values::Uuids(all) => set(all, |value| *value),
             Values::GeoPoints(all) => set(all, |point| (point.lon.to_bits(), point.lat.to_bits())),
             Values::Texts(texts) if !keeps_order_of_tokens => {
-                texts.iter_mut().for_each(|tokens| *tokens = BTreeSet::from_iter(tokens.iter()).into_iter().collect());
+                let mut distinct = Texts::default();
+                texts.for_each(|tokens| distinct.push(|add| BTreeSet::from_iter(tokens).into_iter().for_each(add)));
+                *texts = distinct;
             }
             Values::Texts(_) => {}
         }
@@ -213,8 +214,7 @@ impl FieldValues {
             Values::Instants(all) => all.len(),
             Values::Uuids(all) => all.len(),
             Values::GeoPoints(all) => all.len(),
-            // A text without tokens is an entry, too.
-            Values::Texts(all) => all.iter().map(|tokens| tokens.len().max(1)).sum(),
+            Values::Texts(all) => all.entry_count(),
         }
     }
 

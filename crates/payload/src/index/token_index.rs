@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dictionary::{Dictionary, Posting, union};
 use super::meter::{Meter, POLL_COST};
-use super::tokens::Tokens;
+use super::tokens::Texts;
 use quiver_text::FuzzyWord;
 
 /// Separates the elements of an array of texts.
@@ -93,19 +93,20 @@ impl TokenIndex {
     }
 
     /// Sets the tokens of the texts of `slot`, which has none yet.
-    pub(super) fn put(&mut self, slot: u32, elements: &[Tokens]) {
-        if elements.is_empty() {
+    pub(super) fn put(&mut self, slot: u32, elements: &Texts) {
+        if elements.text_count() == 0 {
             return;
         }
-        let mut numbers: Vec<u32> = Vec::with_capacity(elements.iter().map(|tokens| tokens.len() + 1).sum());
-        for (nth, element) in elements.iter().enumerate() {
-            numbers.extend((nth > 0).then_some(ELEMENT_END));
-            for token in element.iter() {
+        let mut numbers: Vec<u32> = Vec::with_capacity(elements.entry_count() + elements.text_count());
+        elements.for_each(|tokens| {
+            for token in tokens {
                 let number = self.dictionary.intern(token.as_bytes());
                 self.dictionary.add_slot(number, slot);
                 numbers.push(number);
             }
-        }
+            numbers.push(ELEMENT_END);
+        });
+        numbers.pop();
         self.put_numbers(slot, numbers);
     }
 
@@ -140,11 +141,9 @@ impl TokenIndex {
     }
 
     /// The tokens of each text of `slot`, as they are stored.
-    pub(super) fn texts_of(&self, slot: u32) -> Vec<Tokens> {
+    pub(super) fn texts_of(&self, slot: u32) -> Texts {
         let elements = self.text(slot).into_iter().flat_map(|text| text.split(|number| *number == ELEMENT_END));
-        elements
-            .map(|element| element.iter().map(|n| String::from_utf8_lossy(self.dictionary.key(*n))).collect())
-            .collect()
+        elements.map(|element| element.iter().map(|n| String::from_utf8_lossy(self.dictionary.key(*n)))).collect()
     }
 
     /// Slots among `within` with a text that has all of `tokens`; none if there are no tokens.
@@ -326,7 +325,7 @@ mod tests {
     fn words(keeps_order: bool, texts: &[&[&str]]) -> TokenIndex {
         let mut words = TokenIndex::new(keeps_order, &Placement::default());
         for (slot, elements) in (0..).zip(texts) {
-            let elements: Vec<Tokens> = elements.iter().map(|text| text.split_whitespace().collect()).collect();
+            let elements: Texts = elements.iter().map(|text| text.split_whitespace()).collect();
             words.put(slot, &elements);
         }
         words
@@ -364,7 +363,7 @@ mod tests {
     fn removed_texts_leave_nothing() {
         let mut words = words(true, &[&["a b", "b"], &["b c c"], &["", ""]]);
         assert_eq!((words.document_count, words.token_count, words.several.len()), (2, 6, 2));
-        assert_eq!(words.texts_of(0), [Tokens::from_iter(["a", "b"]), Tokens::from_iter(["b"])]);
+        assert_eq!(words.texts_of(0), Texts::from_iter([&["a", "b"][..], &["b"]]));
         assert_eq!((words.texts_of(2).len(), words.texts_of(9).len()), (2, 0));
         (0..3).for_each(|slot| words.remove(slot));
         assert_eq!((words.document_count, words.token_count, words.several.len()), (0, 0, 0));
@@ -393,8 +392,7 @@ mod tests {
     fn each_token_of_a_long_query_adds_its_score() {
         let mut words = TokenIndex::new(true, &Placement::default());
         for slot in 0..50 {
-            let text: Tokens = (slot..60).map(|n| format!("t{}", n % 40)).collect();
-            words.put(slot, &[text]);
+            words.put(slot, &Texts::from_iter([(slot..60).map(|n| format!("t{}", n % 40))]));
         }
         let scores = |stats: &TextStats| {
             let mut scores = BTreeMap::new();
@@ -422,9 +420,9 @@ mod tests {
     #[test]
     fn a_query_and_a_text_may_have_very_many_tokens() {
         let tokens: Vec<String> = (0..300_000).map(|n| format!("t{n}")).collect();
-        let text = Tokens::from_iter(&tokens);
+        let text = Texts::from_iter([&tokens]);
         let mut words = TokenIndex::new(true, &Placement::default());
-        (0..5).for_each(|slot| words.put(slot, std::slice::from_ref(&text)));
+        (0..5).for_each(|slot| words.put(slot, &text));
         let (stats, mut found) = (words.stats(&tokens), 0);
         let bm25 = Bm25Scoring { stats: &stats, k: 1.2, b: 0.75 };
         words.scores(&bm25, &(0..5).collect(), &Meter::new(&Stop::new()), |_, score| found += u32::from(score > 0.0));

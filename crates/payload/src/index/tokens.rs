@@ -1,8 +1,8 @@
-//! The tokens of one text, between the tokenizer and the index.
+//! The tokens of a point's texts, between the tokenizer and the index.
 
 /// Tokens in their order. A token that extends the one before it shares its bytes, so all prefixes of a word take four bytes each.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Tokens {
+struct Tokens {
     text: String,
     /// Twice the number of bytes that each token adds to `text`, plus one if it extends the token before it.
     steps: Vec<u32>,
@@ -11,7 +11,7 @@ pub(super) struct Tokens {
 }
 
 impl Tokens {
-    pub(super) fn push(&mut self, token: &str) {
+    fn push(&mut self, token: &str) {
         let added = token.strip_prefix(&self.text[self.last_start..]);
         if added.is_none() {
             self.last_start = self.text.len();
@@ -21,11 +21,11 @@ impl Tokens {
         self.text.push_str(added);
     }
 
-    pub(super) fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.steps.len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &str> {
+    fn iter(&self) -> impl Iterator<Item = &str> {
         self.steps.iter().scan(0..0, |range, step| {
             *range = if step & 1 == 1 { range.start } else { range.end }..range.end + (step >> 1) as usize;
             Some(&self.text[range.clone()])
@@ -33,11 +33,47 @@ impl Tokens {
     }
 }
 
-impl<T: AsRef<str>> FromIterator<T> for Tokens {
-    fn from_iter<I: IntoIterator<Item = T>>(all: I) -> Tokens {
-        let mut tokens = Tokens::default();
-        all.into_iter().for_each(|token| tokens.push(token.as_ref()));
-        tokens
+/// The tokens of each text of a point. They share one list, because a point may have millions of short texts.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Texts {
+    tokens: Tokens,
+    /// The number of tokens of each text.
+    lengths: Vec<u32>,
+}
+
+impl Texts {
+    /// Adds a text, whose tokens `fill` passes to its argument.
+    pub(super) fn push(&mut self, fill: impl FnOnce(&mut dyn FnMut(&str))) {
+        let before = self.tokens.len();
+        fill(&mut |token| self.tokens.push(token));
+        self.lengths.push((self.tokens.len() - before) as u32);
+    }
+
+    pub(super) fn text_count(&self) -> usize {
+        self.lengths.len()
+    }
+
+    /// Returns the number of tokens, in which a text without any counts as one.
+    pub(super) fn entry_count(&self) -> usize {
+        self.lengths.iter().map(|length| *length.max(&1) as usize).sum()
+    }
+
+    /// Calls `visit` with the tokens of each text.
+    pub(super) fn for_each<'a>(&'a self, mut visit: impl FnMut(&mut dyn Iterator<Item = &'a str>)) {
+        let mut tokens = self.tokens.iter();
+        for length in &self.lengths {
+            let mut own = tokens.by_ref().take(*length as usize);
+            visit(&mut own);
+            own.for_each(drop);
+        }
+    }
+}
+
+impl<T: IntoIterator<Item: AsRef<str>>> FromIterator<T> for Texts {
+    fn from_iter<I: IntoIterator<Item = T>>(all: I) -> Texts {
+        let mut texts = Texts::default();
+        all.into_iter().for_each(|text| texts.push(|add| text.into_iter().for_each(|token| add(token.as_ref()))));
+        texts
     }
 }
 
@@ -48,7 +84,7 @@ mod tests {
     #[test]
     fn prefixes_share_their_bytes_and_all_tokens_come_back() {
         let all = ["g", "gr", "grü", "grün", "grün", "gr", "x", "", "xy"];
-        let tokens = Tokens::from_iter(all);
+        let tokens = Texts::from_iter([&all[..2], &[], &all[2..]]).tokens;
         assert_eq!((tokens.iter().collect::<Vec<_>>(), tokens.text.as_str()), (all.to_vec(), "grüngrxxy"));
     }
 }

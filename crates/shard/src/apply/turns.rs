@@ -29,7 +29,7 @@ impl Applier {
         applied
     }
 
-    /// Waits for a turn to change stored payloads. How large they are is known only once they have been read.
+    /// Waits for a turn to change stored points. How large they are is known only once they have been read.
     pub(super) fn turn_for_payloads(&self) -> Option<ApplyTurn> {
         Some(self.memory()?.wait_for_turn(MemoryUse::Payloads))
     }

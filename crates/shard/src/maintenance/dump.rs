@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use quiver_core::index::Stop;
 use quiver_model::{NamedVectors, Point, PointId, PointVersion, VectorName};
-use quiver_storage::{Position, ReadView};
+use quiver_storage::{Position, ReadView, StorageError};
 
 use super::Maintenance;
-use crate::ReadError;
 use crate::state::State;
+use crate::{ReadError, StoredPoint};
+
+/// The first ID, and the first one that is no longer included.
+type Span = (Option<PointId>, Option<PointId>);
 
 /// The points of a shard as of one moment, however often they are read.
 ///
@@ -35,12 +38,40 @@ impl PointsView<'_> {
     /// Passes the points with ids from `from` on and below `until` to `show`, ascending by id.
     pub fn read<E: From<ReadError>>(
         &self,
-        (from, until): (Option<PointId>, Option<PointId>),
+        span: Span,
         stop: &Stop,
         show: &mut dyn FnMut(Point) -> Result<(), E>,
     ) -> Result<(), E> {
+        let payloads = self.view.iter_payloads(span.0.clone());
+        self.join(span, payloads, stop, |id, vectors, payload| {
+            show(Point { id, vectors, payload: payload.unwrap_or_default() })
+        })
+    }
+
+    /// Like [`PointsView::read`], without parsing the payloads.
+    pub fn read_stored<E: From<ReadError>>(
+        &self,
+        span: Span,
+        stop: &Stop,
+        show: &mut dyn FnMut(StoredPoint) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let payloads = self.view.iter_payloads_as_json(span.0.clone());
+        self.join(span, payloads, stop, |id, vectors, payload| {
+            let point = StoredPoint::new(id, vectors, payload.as_ref());
+            drop(payload);
+            show(point)
+        })
+    }
+
+    fn join<P, E: From<ReadError>>(
+        &self,
+        (from, until): Span,
+        payloads: impl Iterator<Item = Result<(PointId, P), StorageError>>,
+        stop: &Stop,
+        mut show: impl FnMut(PointId, NamedVectors, Option<P>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let failed = |error| E::from(ReadError::Storage(error));
-        let mut payloads = self.view.iter_payloads(from.clone()).peekable();
+        let mut payloads = payloads.peekable();
         let mut vectors = self.view.iter_vectors(from.clone()).peekable();
         for head in self.view.iter_heads(from) {
             stop.poll().map_err(ReadError::from)?;
@@ -51,22 +82,22 @@ impl PointsView<'_> {
             if until.as_ref().is_some_and(|until| id >= *until) {
                 break;
             }
-            let mut point = Point { id: id.clone(), vectors: NamedVectors::new(), payload: Default::default() };
+            let (mut own_vectors, mut own_payload) = (NamedVectors::new(), None);
             // All three iterators are in id order. Errors are returned when they are reached.
             while let Some(next) = payloads.next_if(|next| !matches!(next, Ok((of, _)) if *of > id)) {
                 let (of, payload) = next.map_err(failed)?;
                 if of == id {
-                    point.payload = payload;
+                    own_payload = Some(payload);
                 }
             }
             while let Some(next) = vectors.next_if(|next| !matches!(next, Ok((of, _, _)) if *of > id)) {
                 let (of, name, vector) = next.map_err(failed)?;
                 // Dropped vectors are not part of the point.
                 if of == id && self.names.contains(&name) {
-                    point.vectors.insert(name, vector);
+                    own_vectors.insert(name, vector);
                 }
             }
-            show(point)?;
+            show(id, own_vectors, own_payload)?;
         }
         Ok(())
     }

@@ -42,9 +42,6 @@ use crate::state::{Metadata, Rcu, Settings, State};
 use crate::state_entry::StateEntry;
 use crate::{FieldSettings, Moment, Shard, ShardSettings};
 
-/// Payloads read at once for field indexes that already have most points. Each may have many megabytes.
-const PAYLOADS_MAX: usize = 8;
-
 /// To seek a point's vectors takes about as long as to pass those of so many points.
 const PASSED_PER_SEEK: usize = 64;
 
@@ -401,13 +398,10 @@ impl<'a> Opening<'a> {
         self.payloads_read += self.wanted.len() as u64;
         let specs = self.specs();
         let keys = specs.iter().flat_map(|spec| spec.payload_keys()).collect();
-        for wanted in std::mem::take(&mut self.wanted).chunks(PAYLOADS_MAX) {
-            let ids: Vec<PointId> = wanted.iter().map(|(id, _)| id.clone()).collect();
-            for ((_, slot), payload) in wanted.iter().zip(self.store.partial_payloads(&ids, &keys)?) {
-                let payload = payload.unwrap_or_default();
-                self.fields.iter_mut().for_each(|index| index.put(*slot, index.spec().select_stored(&payload)));
-                self.abandon_exhausted();
-            }
+        for (id, slot) in std::mem::take(&mut self.wanted) {
+            let payload = self.store.partial_payload(&id, &keys)?;
+            self.fields.iter_mut().for_each(|index| index.put(slot, index.spec().select_stored(&payload)));
+            self.abandon_exhausted();
         }
         Ok(())
     }

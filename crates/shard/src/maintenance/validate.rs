@@ -21,7 +21,7 @@ pub struct Healed {
 impl Maintenance {
     pub(crate) fn check_unread(&self) -> Result<(), StorageError> {
         let view = self.state.store.view().uncached();
-        view.iter_payloads_as_json().try_for_each(|payload| payload.map(drop))?;
+        view.iter_payloads_as_json(None).try_for_each(|payload| payload.map(drop))?;
         view.iter_vectors(None).try_for_each(|vector| vector.map(drop))
     }
 

@@ -37,7 +37,7 @@ impl BatchLen {
 }
 
 /// Returns how many points of this size a batch may have, which is at least one.
-pub(super) fn fitting_count(point_bytes: usize) -> usize {
+fn fitting_count(point_bytes: usize) -> usize {
     (BATCH_BYTES / point_bytes.max(1)).max(1)
 }
 

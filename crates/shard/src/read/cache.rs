@@ -205,19 +205,28 @@ impl Reader {
         ids.len() <= POINTS_MAX && ids.try_fold(0, add).is_some_and(|bytes| bytes <= BYTES_MAX)
     }
 
-    /// Reads payloads from the store, and lets their size decide the length of the next batch.
-    pub(super) fn read_payloads(&self, ids: &[PointId]) -> Result<Vec<Option<PayloadJson>>, StorageError> {
-        let payloads = self.state.store.payloads_as_json(ids)?;
-        self.payload_batch.note(ids.len(), payloads.iter().flatten().map(|json| json.as_bytes().len()).sum());
-        Ok(payloads)
+    /// Reads payloads from the store one at a time, and lets their size decide the length of the next batch.
+    pub(super) fn read_payloads(
+        &self,
+        ids: &[PointId],
+    ) -> impl Iterator<Item = Result<Option<PayloadJson>, StorageError>> {
+        let mut bytes = 0;
+        self.state.store.each_payload_as_json(ids).enumerate().map(move |(nth, payload)| {
+            bytes += payload.iter().flatten().map(|json| json.as_bytes().len()).sum::<usize>();
+            if nth + 1 == ids.len() {
+                self.payload_batch.note(ids.len(), bytes);
+            }
+            payload
+        })
     }
 
-    /// Returns the payloads of points whose locations were looked up after the moment `since`.
+    /// Passes on the payloads of points whose locations were looked up after the moment `since`, in their order.
     pub(super) fn cached_payloads(
         &self,
         points: &[(PointId, PointLocation)],
         since: Option<Moment>,
-    ) -> Result<Vec<Option<PayloadJson>>, StorageError> {
+        mut show: impl FnMut(&PointId, Option<PayloadJson>) -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
         let cache = self.cache.load();
         let is_scroll = points.len() > POINTS_MAX
             || points.len() >= ASCENDING_MIN && points.is_sorted_by(|(id, _), (next, _)| id < next);
@@ -227,24 +236,24 @@ impl Reader {
             let cached = cache?.shared.payloads.get(&(cache?.owner, point.1.slot))?;
             (cached.point == *point).then_some(cached.json)
         };
-        let mut payloads: Vec<Option<PayloadJson>> = points.iter().map(cached).collect();
-        let missing: Vec<_> = points.iter().zip(&mut payloads).filter(|(_, payload)| payload.is_none()).collect();
-        if missing.is_empty() {
-            return Ok(payloads);
-        }
-        let ids: Vec<PointId> = missing.iter().map(|((id, _), _)| id.clone()).collect();
-        let stored = self.read_payloads(&ids)?;
-        // The payloads belong to the versions in `points` only if nothing has changed in between.
-        let cache = cache.filter(|_| self.state.moment() == since);
-        for ((point, payload), stored) in missing.into_iter().zip(stored) {
-            if let (Some(cache), Some(json)) = (cache, &stored)
-                && json.as_bytes().len() <= PAYLOAD_BYTES_MAX
-            {
-                let cached = CachedPayload { point: point.clone(), json: json.clone() };
-                cache.shared.payloads.insert((cache.owner, point.1.slot), cached);
+        let known: Vec<Option<PayloadJson>> = points.iter().map(cached).collect();
+        let missing = points.iter().zip(&known).filter(|(_, payload)| payload.is_none());
+        let ids: Vec<PointId> = missing.map(|((id, _), _)| id.clone()).collect();
+        let mut stored = self.read_payloads(&ids);
+        for (point, mut payload) in points.iter().zip(known) {
+            if payload.is_none() {
+                payload = stored.next().transpose()?.flatten();
+                // The payload belongs to the version in `points` only if nothing has changed in between.
+                if let (Some(cache), Some(json)) = (cache, &payload)
+                    && json.as_bytes().len() <= PAYLOAD_BYTES_MAX
+                    && self.state.moment() == since
+                {
+                    let cached = CachedPayload { point: point.clone(), json: json.clone() };
+                    cache.shared.payloads.insert((cache.owner, point.1.slot), cached);
+                }
             }
-            *payload = stored;
+            show(&point.0, payload)?;
         }
-        Ok(payloads)
+        Ok(())
     }
 }

@@ -17,7 +17,6 @@ use quiver_payload::index::{Answer, FieldIndex, Meter};
 use roaring::RoaringBitmap;
 
 use super::Reader;
-use super::batch_len::{fitting_count, stored_payload_bytes};
 use super::bounds::{Bounds, ConditionBounds, SlotCounts, Slots};
 use super::expiry::expiry_index;
 use super::explain::{FilterPlan, note_condition, note_field_index, note_filter};
@@ -26,11 +25,8 @@ use crate::ReadError;
 use crate::state::field_set::FieldSet;
 use crate::state::{State, named};
 
-/// The most payloads that are read at once. Large ones are read in smaller batches.
+/// The most payloads that are read in one step.
 pub(super) const PAYLOADS_AT_ONCE: usize = 256;
-
-/// For this many payloads, it pays to look up the size of one before the others are read.
-const MEASURED_PAYLOADS_MIN: usize = 32;
 
 /// Looking up a point in the store costs as much as scanning this many.
 pub(super) const SCANNED_PER_LOOKUP: u64 = 4;
@@ -190,34 +186,10 @@ impl Reader {
         points: &[(PointId, Slot)],
         show: &mut dyn FnMut(PointId, Slot) -> bool,
     ) -> Result<bool, ReadError> {
-        let batch_len = match points {
-            [(first, _), ..] if condition.needs_payload() && points.len() >= MEASURED_PAYLOADS_MIN => {
-                fitting_count(stored_payload_bytes(&self.state.store, first)?)
-            }
-            _ => self.payload_batch.get(),
-        };
-        for batch in points.chunks(batch_len.min(PAYLOADS_AT_ONCE)) {
-            if !self.each_passing_in_batch(condition, batch, show)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    fn each_passing_in_batch(
-        &self,
-        condition: &CompiledFilter<'_>,
-        points: &[(PointId, Slot)],
-        show: &mut dyn FnMut(PointId, Slot) -> bool,
-    ) -> Result<bool, ReadError> {
-        let mut payloads = Vec::new().into_iter();
-        if condition.needs_payload() {
-            let ids: Vec<PointId> = points.iter().map(|(id, _)| id.clone()).collect();
-            payloads = self.state.store.partial_payloads(&ids, condition.payload_keys())?.into_iter();
-        }
         let no_payload = ResultPayload::default();
         for (id, slot) in points {
-            let stored = payloads.next();
+            let read = || self.state.store.find_partial_payload(id, condition.payload_keys());
+            let stored = condition.needs_payload().then(read).transpose()?;
             let payload = match &stored {
                 // Deleted meanwhile.
                 Some(None) => continue,

@@ -17,7 +17,7 @@ use quiver_storage::{ReadView, StorageError};
 
 use super::Reader;
 use super::batch_len::in_batches;
-use crate::{Moment, ReadError};
+use crate::{Moment, ReadError, StoredPoint};
 
 /// The filter by which points were found. They may have changed since.
 #[derive(Clone, Copy, Debug)]
@@ -113,11 +113,12 @@ impl Reader {
             (PayloadSelector::None, None) => vec![Some(None); points.len()],
             _ => {
                 let (mut payloads, keys) = (Vec::with_capacity(points.len()), selected_keys(with_payload));
-                for ((id, _), json) in points.iter().zip(self.cached_payloads(&points, since)?) {
+                self.cached_payloads(&points, since, |id, json| {
                     let shown =
                         json.map(|json| self.shown_payload(id, json, condition, (with_payload, keys.as_ref(), form)));
                     payloads.push(shown.transpose()?.flatten());
-                }
+                    Ok(())
+                })?;
                 payloads
             }
         };
@@ -172,7 +173,11 @@ impl Reader {
         }
         Ok(Some(match with_payload {
             PayloadSelector::None => None,
-            PayloadSelector::All if form == PayloadForm::Text => Some(ResultPayload::Text(json)),
+            PayloadSelector::All if form == PayloadForm::Text => {
+                // The points of a batch may be far larger than expected.
+                quiver_meter::poll().map_err(|_| ReadError::Stopped)?;
+                Some(ResultPayload::Text(json))
+            }
             _ => with_payload.select(self.parse(id, &json, keys)?).map(ResultPayload::Parsed),
         }))
     }
@@ -234,6 +239,30 @@ impl Reader {
             }
             location = self.state.location_of(id).filter(|now| now.slot != location.slot)?;
         }
+    }
+
+    pub(crate) fn read_stored(
+        &self,
+        ids: &[PointId],
+        bytes_max: usize,
+    ) -> Result<(Vec<StoredPoint>, Vec<PointId>), StorageError> {
+        let dropped = self.state.metadata.load().dropped.clone();
+        let view = self.state.store.view();
+        let (mut points, mut missing, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for id in ids {
+            let Some((payload, mut vectors)) = view.point_as_json(id)? else {
+                missing.push(id.clone());
+                continue;
+            };
+            vectors.retain(|stored, _| dropped.is_live(stored));
+            let point = StoredPoint::new(id.clone(), vectors, Some(&payload));
+            bytes += point.bytes();
+            if bytes > bytes_max && !points.is_empty() {
+                break;
+            }
+            points.push(point);
+        }
+        Ok((points, missing))
     }
 
     pub(crate) fn read_points(&self, ids: &[PointId]) -> Result<(Vec<Point>, Vec<PointId>), StorageError> {

@@ -80,9 +80,10 @@ impl Reader {
             slots.iter().filter_map(|slot| Some((self.state.slots.get(*slot)?.0, *slot))).collect();
         points.sort_unstable();
         let (ids, slots): (Vec<PointId>, Vec<Slot>) = points.into_iter().unzip();
-        let payloads = slots.into_iter().zip(self.read_payloads(&ids)?);
-        let computed: Vec<_> =
-            payloads.filter_map(|(slot, json)| Some((slot, Signature::of(json?.as_bytes())))).collect();
+        let mut computed = Vec::with_capacity(slots.len());
+        for (slot, json) in slots.into_iter().zip(self.read_payloads(&ids)) {
+            computed.extend(json?.map(|json| (slot, Signature::of(json.as_bytes()))));
+        }
         #[cfg(test)]
         computed.iter().for_each(|_| super::cost_tests::count_tested_payload());
         // This makes a checkpoint due, so that the next start does not lack them again.

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ptr;
 
 use quiver_core::distance::{Distances, distance, max_sim_distance, max_sim_until, sparse_dot};
@@ -374,6 +374,16 @@ impl Reader {
         stop: &Stop,
         show: &mut dyn FnMut(&Inspected<'_>) -> bool,
     ) -> Result<(), ReadError> {
+        self.inspect_keys(ids, (conditions, (!needs_payload).then(BTreeSet::new)), stop, show)
+    }
+
+    pub(crate) fn inspect_keys(
+        &self,
+        ids: &[PointId],
+        (conditions, keys): (&[&Condition], Option<BTreeSet<&str>>),
+        stop: &Stop,
+        show: &mut dyn FnMut(&Inspected<'_>) -> bool,
+    ) -> Result<(), ReadError> {
         let texts = self.state.text_fields();
         let filter = |condition: &&Condition| Filter { must: vec![(*condition).clone()], ..Filter::default() };
         let filters: Vec<Filter> = conditions.iter().map(filter).collect();
@@ -381,12 +391,15 @@ impl Reader {
         // By address, which is theirs alone while they are borrowed.
         let prepared: HashMap<*const Condition, CompiledFilter<'_>> =
             conditions.iter().map(|condition| ptr::from_ref(*condition)).zip(prepared).collect();
+        let tested = prepared.values().flat_map(|filter| filter.payload_keys().iter().copied());
+        let keys: Option<BTreeSet<&str>> = keys.map(|keys| keys.into_iter().chain(tested).collect());
+        let needs_payload = keys.as_ref().is_none_or(|keys| !keys.is_empty());
         for id in ids {
             stop.poll()?;
             let Some(PointLocation { version, .. }) = self.state.location_of(id) else { continue };
             let stored =
                 if needs_payload { self.state.store.payloads_as_json(std::slice::from_ref(id))?.pop() } else { None };
-            let parsed = stored.flatten().map(|json| self.parse(id, &json, None)).transpose()?;
+            let parsed = stored.flatten().map(|json| self.parse(id, &json, keys.as_ref())).transpose()?;
             let payload = ResultPayload::Parsed(parsed.unwrap_or_default());
             let holds = |condition: &Condition| {
                 let condition = prepared.get(&ptr::from_ref(condition));

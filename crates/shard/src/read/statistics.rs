@@ -94,7 +94,7 @@ impl Reader {
 
     pub(crate) fn field_names(&self) -> Result<BTreeSet<String>, StorageError> {
         let mut names = BTreeSet::new();
-        for payload in self.state.store.view().iter_payloads_as_json().take(EXAMPLES_MAX) {
+        for payload in self.state.store.view().iter_payloads_as_json(None).take(EXAMPLES_MAX) {
             payload?.1.any_key(|name| {
                 names.insert(name.to_owned());
                 if names.len() > EXAMPLES_MAX {

@@ -66,9 +66,10 @@ impl ReadView<'_> {
     fn copied(&self, id: &PointId, other: &ShardStore) -> Result<ShardBatch, StorageError> {
         let mut batch = other.batch();
         if let Some(head) = self.head(id)? {
-            let (payload, vectors) = self.point(id)?.unwrap_or_default();
+            let (payload, vectors) = self.point_as_json(id)?.unzip();
+            let vectors = vectors.unwrap_or_default();
             batch.put_head(id, &head);
-            batch.put_payload(id, &payload);
+            batch.put_payload_json(id, payload.as_ref().map_or(b"{}", |json| json.as_bytes()));
             batch.put_vectors(id, &vectors);
         }
         Ok(batch)

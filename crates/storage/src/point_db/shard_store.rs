@@ -1,6 +1,5 @@
 //! The points of one shard.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -164,59 +163,58 @@ impl ShardStore {
         ids: &[PointId],
         keys: &BTreeSet<&str>,
     ) -> Result<Vec<Option<ResultPayload>>, StorageError> {
-        /// Callers size their batches for half of this. If payloads are far larger than expected, the rest of them stays text.
-        const PARSED_TEXT_BYTES_MAX: usize = 2 << 20;
-        let bytes = Cell::new(0);
-        self.many(PAYLOADS, ids, |stored| match bytes.replace(bytes.get() + stored.len()) {
-            ..PARSED_TEXT_BYTES_MAX => partial_payload_from_stored(stored, keys),
-            _ => json_from_stored(stored).map(ResultPayload::Text),
-        })
+        ids.iter().map(|id| self.find_partial_payload(id, keys)).collect()
     }
 
-    /// Like [`ShardStore::partial_payloads`], for one point. The payload of a missing point is empty.
+    /// Like [`ShardStore::partial_payloads`], for one point.
+    pub fn find_partial_payload(
+        &self,
+        id: &PointId,
+        keys: &BTreeSet<&str>,
+    ) -> Result<Option<ResultPayload>, StorageError> {
+        self.one(PAYLOADS, id, |stored| partial_payload_from_stored(stored, keys))
+    }
+
+    /// Like [`ShardStore::find_partial_payload`], but the payload of a missing point is empty.
     pub fn partial_payload(&self, id: &PointId, keys: &BTreeSet<&str>) -> Result<ResultPayload, StorageError> {
-        Ok(self.partial_payloads(std::slice::from_ref(id), keys)?.pop().flatten().unwrap_or_default())
+        Ok(self.find_partial_payload(id, keys)?.unwrap_or_default())
     }
 
     /// Returns payloads in the order of `ids`, without parsing them.
     pub fn payloads_as_json(&self, ids: &[PointId]) -> Result<Vec<Option<PayloadJson>>, StorageError> {
-        let mut payloads = self.adjacent_payloads(ids, json_from_stored)?;
-        if let Some(rest @ [_, ..]) = ids.get(payloads.len()..) {
-            payloads.extend(self.many(PAYLOADS, rest, json_from_stored)?);
-        }
-        Ok(payloads)
+        self.each_payload_as_json(ids).collect()
     }
 
-    /// Reads payloads for as long as `ids` are neighbors in the store, as those of a scroll are. That is faster than looking up each.
-    fn adjacent_payloads<T>(
+    /// Like [`ShardStore::payloads_as_json`], but reads one at a time, because any of them may be huge. For as long as `ids` are neighbors in
+    /// the store, as those of a scroll are, it scans, which is faster than looking up each.
+    pub fn each_payload_as_json(
         &self,
         ids: &[PointId],
-        decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
-    ) -> Result<Vec<Option<T>>, StorageError> {
+    ) -> impl Iterator<Item = Result<Option<PayloadJson>, StorageError>> {
         /// Starting a scan costs as much as several lookups.
         const POINTS_MIN: usize = 16;
         /// The scan ends if it meets more deleted or outdated payloads in a row.
         const SKIPPED_MAX: u64 = 64;
-        let mut payloads = Vec::with_capacity(ids.len());
-        if ids.len() < POINTS_MIN || !ids.is_sorted() {
-            return Ok(payloads);
-        }
-        let (start, end) = keys::shard_range(self.prefix, ids.first());
-        let mut options = bounds(start, end);
-        options.set_max_skippable_internal_keys(SKIPPED_MAX);
-        let mut raw = self.store.rocks.db.raw_iterator_cf_opt(self.store.rocks.family(PAYLOADS), options);
-        for id in ids {
-            if payloads.is_empty() {
-                raw.seek_to_first()
-            } else {
-                raw.next()
+        let mut scan = (ids.len() >= POINTS_MIN && ids.is_sorted()).then(|| {
+            let (start, end) = keys::shard_range(self.prefix, ids.first());
+            let mut options = bounds(start, end);
+            options.set_max_skippable_internal_keys(SKIPPED_MAX);
+            self.store.rocks.db.raw_iterator_cf_opt(self.store.rocks.family(PAYLOADS), options)
+        });
+        ids.iter().enumerate().map(move |(nth, id)| {
+            if let Some(raw) = &mut scan {
+                match nth {
+                    0 => raw.seek_to_first(),
+                    _ => raw.next(),
+                }
+                // After an error, the lookups of the remaining points report it if it concerns them.
+                match raw.item().filter(|(key, _)| keys::point_from_key(key).as_ref() == Some(id)) {
+                    Some((key, stored)) => return self.store.decode(PAYLOADS, key, stored, json_from_stored).map(Some),
+                    None => scan = None,
+                }
             }
-            // After an error, the lookups of the remaining points report it if it concerns them.
-            let is_next = |(key, _): &(&[u8], &[u8])| keys::point_from_key(key).as_ref() == Some(id);
-            let Some((key, stored)) = raw.item().filter(is_next) else { break };
-            payloads.push(Some(self.store.decode(PAYLOADS, key, stored, &decode)?));
-        }
-        Ok(payloads)
+            self.one(PAYLOADS, id, json_from_stored)
+        })
     }
 
     /// One vector of a point; `None` if the point lacks it.
@@ -358,10 +356,10 @@ impl ShardStore {
         &self,
         family: &'static str,
         id: &PointId,
-        decode: fn(&[u8]) -> Result<T, DecodeError>,
+        decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, StorageError> {
-        let key = keys::point(self.prefix, id);
-        let stored = self.store.rocks.value(family, &key)?;
+        let (key, rocks) = (keys::point(self.prefix, id), &self.store.rocks);
+        let stored = rocks.db.get_pinned_cf(rocks.family(family), &key).map_err(|error| rocks.error(&error))?;
         stored.map(|stored| self.store.decode(family, &key, &stored, decode)).transpose()
     }
 

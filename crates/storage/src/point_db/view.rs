@@ -48,8 +48,11 @@ impl ReadView<'_> {
     }
 
     /// Like [`ReadView::iter_payloads`], without parsing them.
-    pub fn iter_payloads_as_json(&self) -> impl Iterator<Item = Result<(PointId, PayloadJson), StorageError>> {
-        self.scan(PAYLOADS, None, |key, stored| Ok((decode_id(key)?, json_from_stored(stored)?)))
+    pub fn iter_payloads_as_json(
+        &self,
+        from: Option<PointId>,
+    ) -> impl Iterator<Item = Result<(PointId, PayloadJson), StorageError>> {
+        self.scan(PAYLOADS, from, |key, stored| Ok((decode_id(key)?, json_from_stored(stored)?)))
     }
 
     /// Like [`ReadView::iter_payloads`], [for a reader of these keys](ResultPayload::for_keys).

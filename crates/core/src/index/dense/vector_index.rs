@@ -410,6 +410,9 @@ impl<R: Rows> VectorIndex<R> {
                 self.audit_next(graph, &pin, scratch);
             }
             let task = self.next_task(done % 2 == 0);
+            if let Some(rows) = self.rows.dense().filter(|_| task.is_some()) {
+                rows.prepare_link_codes();
+            }
             let_others_act();
             match (task, &self.structure) {
                 (Some(Task::Link(slot)), Structure::Graph(graph)) => self.link_first(graph, &pin, scratch, slot),

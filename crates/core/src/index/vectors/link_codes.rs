@@ -44,14 +44,22 @@ impl LinkCodes {
 
     /// Makes room for all slots, and encodes one of them. The caller holds no lock of a row.
     pub(super) fn add(&self, slot: Slot, vector: &[f32], center: &[f32]) {
+        self.end.fetch_max(slot.0 + 1, Ordering::Relaxed);
+        self.make_room(center);
+        self.write(slot, vector);
+    }
+
+    fn make_room(&self, center: &[f32]) {
+        let last = Slot(self.end.load(Ordering::Relaxed).saturating_sub(1));
+        if self.has_room_for(last) {
+            return;
+        }
         if !self.codes.has_center() {
             self.codes.set_center(center.to_vec());
         }
-        let last = Slot(self.end.load(Ordering::Relaxed).saturating_sub(1).max(slot.0));
         self.codes.arena().grow_to(last.0);
         self.written.grow_to(last);
         self.room.fetch_max(last.0 + 1, Ordering::Release);
-        self.write(slot, vector);
     }
 
     fn has_room_for(&self, slot: Slot) -> bool {
@@ -78,6 +86,15 @@ impl LinkCodes {
 }
 
 impl DenseRows {
+    /// Lets all slots get link codes, also those that were loaded or evicted. The caller holds no lock of a row.
+    pub(in crate::index) fn prepare_link_codes(&self) {
+        if let Some(links) = self.link_codes.as_deref().filter(|_| self.is_evicted())
+            && let Some(center) = self.codes().and_then(Codes::center)
+        {
+            links.make_room(center);
+        }
+    }
+
     /// Returns the link codes if they have, or can get, the code of this slot, and if its links are chosen by them.
     pub(in crate::index) fn link_codes_for(&self, slot: Slot) -> Option<&Codes> {
         let links = self.link_codes.as_deref().filter(|links| self.is_evicted() && links.has_room_for(slot))?;

@@ -152,7 +152,7 @@ struct Edit<'a> {
     pending: BTreeMap<PointId, Pending<'a>>,
     /// About how much memory the payloads and vectors of changed points take there. Those that an upsert brings are not counted.
     changed_bytes: usize,
-    /// It is held while payloads are changed, and until they are written if they are large.
+    /// It is held while stored points are changed, and until they are written if they are large.
     turn: Option<ApplyTurn>,
     /// As of the entries applied so far.
     dropped: Dropped,
@@ -349,9 +349,11 @@ impl<'a> Edit<'a> {
                 continue;
             }
             self.remove_dropped(&mut vectors);
+            self.take_turn();
             let mut merged = self.vectors(&id)?;
             merged.extend(vectors);
             self.put_vectors(id, merged, version)?;
+            self.end_turn_if_small();
             outcome.changed += 1;
         }
         Ok(outcome)
@@ -369,6 +371,7 @@ impl<'a> Edit<'a> {
             if !self.make_room()? {
                 break;
             }
+            self.take_turn();
             let mut vectors = self.vectors(&id)?;
             let before = vectors.len();
             vectors.retain(|name, _| !names.contains(name));
@@ -376,6 +379,7 @@ impl<'a> Edit<'a> {
                 self.put_vectors(id, vectors, version)?;
                 changed += 1;
             }
+            self.end_turn_if_small();
         }
         Ok(Outcome { missing: selected.missing, changed, refused: None })
     }

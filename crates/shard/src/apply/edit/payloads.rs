@@ -70,7 +70,7 @@ impl<'a> Edit<'a> {
             if !self.make_room()? {
                 break;
             }
-            self.turn = self.turn.take().or_else(|| self.applier.turn_for_payloads());
+            self.take_turn();
             let Some(payload) = new(self, &id)? else {
                 if too_large.is_none() {
                     // Nobody waits for the outcome of an entry that is replayed or restored.
@@ -78,6 +78,7 @@ impl<'a> Edit<'a> {
                     tracing::warn!(%shard, entry = version, %id, "a point was not changed, because its payload would become too large");
                     too_large = Some(id);
                 }
+                self.end_turn_if_small();
                 continue;
             };
             let payload = self.timed(payload, version)?;
@@ -90,6 +91,11 @@ impl<'a> Edit<'a> {
             Some(id) => Outcome::too_large(id, changed),
             None => Outcome { missing: selected.missing, changed, refused: None },
         })
+    }
+
+    /// To be called before a stored point is read in order to change it.
+    pub(super) fn take_turn(&mut self) {
+        self.turn = self.turn.take().or_else(|| self.applier.turn_for_payloads());
     }
 
     /// Lets other shards change payloads, unless the pending changes take much memory.

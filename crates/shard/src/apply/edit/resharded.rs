@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use quiver_model::write::UpsertMode;
 use quiver_model::{PointId, PointVersion, ShardId};
 use quiver_storage::StorageError;
 
@@ -73,7 +72,7 @@ impl Edit<'_> {
             CopyBatch::Seal => (Vec::new(), Vec::new()),
         };
         self.pending.extend(gone.into_iter().map(|id| (id, Pending::Deleted)));
-        self.upsert(Upsert::from_points(points, UpsertMode::Upsert, None), version)
+        self.upsert(Upsert::from_stored(points), version)
     }
 
     /// The ids from `after` to `upto`, both included.
