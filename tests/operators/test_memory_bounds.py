@@ -235,9 +235,9 @@ def test_a_long_selector_on_many_shards(site):
 
 
 def test_a_timeout_ends_the_weighing_of_feedback(site):
-    node, examples = create(site, 3), [{"example": 2, "score": n} for n in range(200_000)]
+    node, examples = create(site, 3), [{"example": 2, "score": n} for n in range(60_000)]
     feedback = {"target": 1, "feedback": examples, "strategy": {"naive": {"a": 1, "b": 0.5, "c": 1}}}
     started = time.monotonic()
     with pytest.raises(Refused) as refusal:
-        call(node, "POST", f"{POINTS}/query?timeout=1", {"query": {"relevance_feedback": feedback}})
-    assert refusal.value.status == 408 and time.monotonic() - started < 60
+        call(node, "POST", f"{POINTS}/query?timeout=4", {"query": {"relevance_feedback": feedback}})
+    assert refusal.value.status == 408 and time.monotonic() - started < 30

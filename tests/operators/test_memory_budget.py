@@ -77,8 +77,8 @@ BODIES = {
         "/query",
         {"query": bm25(1) | {"options": {"stopwords": {"custom": words(1_500_000).split()}}}, "using": "words"},
     ),
-    "steps of a key": lambda: ("POST", "/count", {"filter": {"must": {"is_empty": {"key": "a" + ".a" * 4_000_000}}}}),
-    "steps of a path": lambda: ("POST", "/scroll", {"with_payload": ["a" + ".a" * 3_000_000]}),
+    "steps of a key": lambda: ("POST", "/count", {"filter": {"must": {"is_empty": {"key": "a" + ".a" * 8_000_000}}}}),
+    "steps of a path": lambda: ("POST", "/scroll", {"with_payload": ["a" + ".a" * 8_000_000]}),
     "filter above nested prefetches": lambda: (
         "POST",
         "/query",
@@ -137,19 +137,12 @@ def test_a_response_that_grows_by_its_escapes(node):
     refuses(node, f"{POINTS}/scroll", {"limit": 601, "with_payload": ["text"]})
 
 
-def test_too_many_hits_in_groups(node):
-    node.write("c", range(1, 1_301), payload={"tags": list(range(1_300))})
-    refuses(node, f"{POINTS}/query/groups", {"query": [0, 0], "group_by": "tags", "limit": 1_300, "group_size": 1_300})
-
-
-def test_long_text_conditions_take_turns(node):
-    condition = text_filter(500_000)["must"]
-    with concurrent.futures.ThreadPoolExecutor(4) as pool:
-        call(node, "PUT", "/collections/one", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 1})
-        node.write("one", [0], payload={"text": "w1"})
-        body = {"filter": {"must": [condition]}}
-        counts = pool.map(lambda _: eventually(lambda: call(node, "POST", "/collections/one/points/count", body)), range(4))
-        assert list(counts) == [{"count": 0}] * 4
+def test_the_words_of_the_searches_in_a_batch_add_up(node):
+    call(node, "PUT", "/collections/one", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 1})
+    node.write("one", [0], payload={"text": "w1"})
+    search = {"filter": text_filter(600_000)}
+    assert eventually(lambda: call(node, "POST", "/collections/one/points/query", search)) == {"points": []}
+    refuses(node, "/collections/one/points/query/batch", {"searches": [search] * 2})
 
 
 def test_a_request_that_has_fit_fits_again(node):

@@ -1,10 +1,12 @@
 """The number of vectors that a search reads from the disk follows its result."""
 
 import re
+import time
 
+import httpx
 import numpy as np
 import pytest
-from deployment import eventually, start, stop
+from deployment import WAIT_S, eventually, start, stop
 from graphs import vectors
 from rest_calls import call
 from test_rescoring import fill, search
@@ -96,6 +98,8 @@ def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site):
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
     request = {"prefetch": {"query": [0], "using": "small", "limit": 100}, "query": ROWS[0].tolist(), "using": "large"}
     body = request | {"group_by": "pair", "limit": 5, "group_size": 3}
+    plan = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S).text
+    assert '"plan"' in plan and sum(map(int, re.findall(r'"payloads":(\d+)', plan))) < COUNT
     found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
     assert [sorted(hit["id"] for hit in group["hits"]) for group in found] == [[group["id"], group["id"] + 6_000] for group in found]
     assert len(found) == 5 and reads <= 200
@@ -125,7 +129,8 @@ def test_a_graph_of_binary_codes_is_built_without_reading_the_neighbors(site, di
     start(node)
     # The repair begins before any new vector arrives. Those then take the slots of deleted points.
     call(node, "POST", "/collections/c/points/delete?wait=true", {"points": list(range(1_000))})
-    eventually(lambda: all_reads(node) >= 1_000)
+    eventually(lambda: all_reads(node) >= 1_900)
+    eventually(lambda: all_reads(node) == (time.sleep(0.5) or all_reads(node)))
     for first in range(3_000, 6_000, 500):
         batch = {"ids": list(range(first, first + 500)), "vectors": rows[first : first + 500].tolist()}
         call(node, "PUT", "/collections/c/points?wait=true", {"batch": batch})
