@@ -39,11 +39,16 @@ CASES = {
 }
 
 
-def load(server: Node) -> np.ndarray:
-    """Loads both collections, and returns the queries. Like embeddings, the vectors vary in only a few directions."""
+def generate() -> list[np.ndarray]:
+    """Returns the points and the queries. Like embeddings, they vary in only a few directions."""
     rng = np.random.default_rng(1)
     vectors = (rng.standard_normal((POINTS + QUERIES, 24)) @ rng.standard_normal((24, DIMENSIONS))).astype(np.float32)
-    base, queries = np.split(vectors / np.linalg.norm(vectors, axis=1, keepdims=True), [POINTS])
+    return np.split(vectors / np.linalg.norm(vectors, axis=1, keepdims=True), [POINTS])
+
+
+def load(server: Node) -> np.ndarray:
+    """Loads both collections, and returns the queries."""
+    base, queries = generate()
     for name, array in {"base": base, "queries": queries, "truth": np.argsort(-queries @ base.T)[:, :10].astype(np.uint32)}.items():
         np.save(server.scratch / name, array)
     payloads = workloads.payload_flags(server.scratch, POINTS)
@@ -101,7 +106,24 @@ def measure(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | 
         rounds = [{name: run_pass([server], search) for name, search in cases.items()} for _ in range(ROUNDS)]
         for name in cases:
             figures |= count(name, [passes[name] for passes in rounds], keep)
-    return figures | measure_tenants(binary, queries, keep) | measure_writes(binary, 1, keep) | measure_writes(binary, 3, keep)
+    figures |= measure_tenants(binary, queries, keep) | measure_load(binary, generator, keep)
+    return figures | measure_writes(binary, 1, keep) | measure_writes(binary, 3, keep)
+
+
+def measure_load(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | None) -> Figures:
+    """Loads and indexes all points, and counts per point."""
+    settings = {"STORAGE__PERFORMANCE__RECALL_SAMPLE": 0, "STORAGE__PERFORMANCE__MAX_INDEXING_THREADS": 1}
+    with Node(binary, generator, settings=settings) as server:
+        np.save(server.scratch / "base", generate()[0])
+        server.wrap(VALGRIND)
+        server.restart("term")
+        control(server, "instrumentation", "on")
+
+        def send() -> int:
+            server.bench("load", "--base", server.scratch / "base.npy", "--metric", "cosine", "--threads", 1)
+            return POINTS
+
+        return count("gRPC, load of a point", [run_pass([server], send)], keep)
 
 
 def token(claims: object, key: str) -> str:

@@ -241,3 +241,19 @@ def test_a_timeout_ends_the_weighing_of_feedback(site):
     with pytest.raises(Refused) as refusal:
         call(node, "POST", f"{POINTS}/query?timeout=4", {"query": {"relevance_feedback": feedback}})
     assert refusal.value.status == 408 and time.monotonic() - started < 30
+
+
+def test_a_highlight_parses_only_its_field(site):
+    node = create(site, 20, {"text": "red fox", "items": [{"a": 1}] * 10_000})
+    with takes_at_most(node, 40):
+        hits = call(node, "POST", f"{POINTS}/query", {"query": [0, 0], "limit": 20, "highlight": {"text": "fox", "field": "text"}})
+    assert [("highlight" in hit, hit.get("payload")) for hit in hits["points"]] == [(True, None)] * 20
+
+
+def test_a_payload_does_not_grow_without_a_limit(site):
+    node = create(site)
+    for key in "abcd":
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {key: "x" * 30_000_000}})
+    with pytest.raises(Refused, match="point 0 was not changed"):
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"e": "x" * 30_000_000}})
+    assert [count(node, {"is_empty": {"key": key}}) for key in "de"] == [0, 1]

@@ -61,6 +61,7 @@ BODIES = {
     "conditions": lambda: ("POST", "/count", {"filter": {"must": [{}] * 2_000_000}}),
     "searches": lambda: ("POST", "/query/batch", {"searches": [{}] * 2_000_000}),
     "words": lambda: ("POST", "/count", {"filter": text_filter(1_500_000)}),
+    "words between dots": lambda: ("POST", "/count", {"filter": {"must": {"key": "text", "match": {"text": "a·b·" * 800_000}}}}),
     "words in a search": lambda: ("POST", "/query", {"prefetch": {"filter": text_filter(1_500_000)}, "query": [0, 0]}),
     "words in a write": lambda: ("POST", "/delete", {"filter": text_filter(500_000)}),
     "words in a formula": lambda: ("POST", "/query", {"prefetch": {}, "query": {"formula": text_filter(2_500_000)["must"]}}),
@@ -154,29 +155,29 @@ def test_a_request_that_has_fit_fits_again(node):
         assert hits["points"][0]["score"] == 7
 
 
-def test_many_small_unread_responses_lead_to_refusals(node):
+def test_many_small_unread_responses_are_dropped_and_other_clients_are_served(node):
+    """Together, they would be larger than the node's memory."""
     node.write("c", [1], payload={"text": "x" * 50_000})
-    message = pb.ScrollPoints(collection_name="c").SerializeToString()
-    headers = {":method": "POST", ":scheme": "http", ":authority": "quiver", ":path": "/qdrant.Points/Scroll"}
-
-    def is_refused():
-        try:
-            return not call(node, "POST", f"{POINTS}/scroll", {})
-        except Refused as refusal:
-            return refusal.status == 429
-
+    call(node, "PATCH", "/collections/c", {"metadata": {"text": "x" * 100_000}})
+    message = pb.GetCollectionInfoRequest(collection_name="c").SerializeToString()
+    headers = {":method": "POST", ":scheme": "http", ":authority": "quiver", ":path": "/qdrant.Collections/Get"}
     with contextlib.ExitStack() as stack:
-        for _ in range(20):
+        for _ in range(50):
             client = stack.enter_context(socket.create_connection(("127.0.0.1", node.grpc_port), WAIT_S))
             (connection := h2.connection.H2Connection()).initiate_connection()
             for stream in range(1, 200, 2):
                 connection.send_headers(stream, [*headers.items(), ("content-type", "application/grpc")])
                 connection.send_data(stream, len(message).to_bytes(5) + message, end_stream=True)
             client.sendall(connection.data_to_send())
-            call(node, "PUT", f"{POINTS}?wait=true", {"points": [{"id": 2, "vector": [0, 0]}]})
-        eventually(is_refused)
-        assert count(node, {}) == 3
-    eventually(lambda: not is_refused())
+            assert len(call(node, "POST", f"{POINTS}/scroll", {})["points"]) == 2
+        eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Collections/Get",status="0"}') == 5_000)
+        assert node.metric("quiver_request_memory_bytes") > 40 << 20
+
+
+def test_a_small_change_of_payloads_in_very_many_shards(node):
+    call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 64})
+    node.write("many", range(1_000))
+    call(node, "POST", "/collections/many/points/payload?wait=true", {"filter": {}, "payload": {"items": OBJECTS * 16}})
 
 
 def test_a_grpc_message_that_can_never_fit_gets_a_final_error(node):

@@ -88,7 +88,10 @@ impl Admin {
     async fn copy_points(&self, name: &str, created_index: u64, copy: &PointCopy) -> (u64, Result<(), Error>) {
         let (mut copied, mut offset) = (0, None);
         loop {
-            match self.copy_page(name, created_index, copy, offset).await {
+            // Each page is charged like a request, because its payloads are parsed.
+            let account = self.engine.memory().budget().open();
+            account.start(0);
+            match account.run_future(std::pin::pin!(self.copy_page(name, created_index, copy, offset))).await {
                 Ok((count, next)) => {
                     copied += count;
                     offset = next;

@@ -68,6 +68,7 @@ impl ConnectionLimit {
         let is_spare = |one: &ConnectionState| !one.place.initialized() && one.is_idle_for(Duration::ZERO);
         let permit = acquire(&self.open, || self.all.close_first(is_spare)).await;
         let connection = Arc::new(ConnectionState {
+            unsent_bytes: AtomicU64::new(0),
             // A listener on all addresses sees those of IPv4 as part of IPv6.
             client: client.to_canonical(),
             limit: Arc::clone(self),
@@ -148,6 +149,8 @@ pub struct ConnectionState {
     opened: Instant,
     /// The time of the last write, in milliseconds after `opened`.
     written_ms: AtomicU64,
+    /// The memory of its responses that have not been sent yet.
+    pub(crate) unsent_bytes: AtomicU64,
     must_close: AtomicBool,
     reader: AtomicWaker,
     _open: OwnedSemaphorePermit,

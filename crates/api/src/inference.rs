@@ -71,7 +71,7 @@ pub(crate) fn pending(errors: &mut ValidationErrors, inference: Inference) -> Ch
 
 /// The options are copied and parsed several times, and their stopwords become a set.
 fn check_room_for_options(options: &Map<String, Value>) -> Result<(), quiver_meter::Refusal> {
-    const COPIES: u64 = 6;
+    const COPIES: u64 = 14;
     match options.values().map(value_bytes).sum::<usize>() as u64 * COPIES {
         0 => Ok(()),
         bytes => quiver_meter::expect(bytes, bytes),

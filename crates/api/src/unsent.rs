@@ -1,6 +1,7 @@
 //! Keeps a response charged to its request until the client has read it, and drops a large one if the client has stopped reading.
 
 use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -12,30 +13,52 @@ use quiver_meter::{Account, Budget, InTransit};
 use quiver_runtime::task;
 use tokio::time::{Instant, sleep};
 
+use crate::connections::ConnectionState;
+
 /// The connection gets copies of at most this size, so that it holds little of a response that is dropped.
 const PIECE_BYTES: usize = 128 << 10;
+
+/// A connection that has more unsent data than this counts as one that does not read.
+const BEHIND_BYTES: u64 = 256 << 10;
+const NOT_READ: &str = "the response was not read in time";
 
 /// A response of which nothing was read for this long is dropped as soon as another request is refused for lack of memory.
 const STALL_MAX: Duration = Duration::from_secs(30);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the body with its memory charged for as long as the process holds it.
-pub(crate) fn charged(body: Body, account: Account) -> Body {
-    let (budget, bytes) = (Arc::clone(account.budget()), account.bytes());
-    let (body, bytes) = match account.is_small() {
-        true => (body, bytes),
-        false => (Body::new(Unsent::new(body, account)), PIECE_BYTES as u64),
+/// Returns the body with its memory charged for as long as the process holds it. It is dropped at once if unread responses take too much
+/// memory, and its own connection is one of those that do not read.
+pub(crate) fn charged(body: Body, account: Account, connection: Option<Arc<ConnectionState>>) -> Body {
+    let budget = Arc::clone(account.budget());
+    if budget.is_congested() && connection.as_ref().is_some_and(|one| one.unsent_bytes.load(Relaxed) > BEHIND_BYTES) {
+        return Body::from_stream(futures::stream::iter([Err::<Bytes, _>(NOT_READ)]));
+    }
+    let (bytes, body) = match account.is_small() {
+        true => (account.bytes(), body),
+        false => (PIECE_BYTES as u64, Body::new(Unsent::new(body, account))),
     };
-    Body::new(Counted { body, count: Arc::new(budget.in_transit(bytes)) })
+    connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_add(bytes, Relaxed));
+    Body::new(Counted { body, count: Arc::new(Count { transit: budget.in_transit(bytes), connection }) })
+}
+
+struct Count {
+    transit: InTransit,
+    connection: Option<Arc<ConnectionState>>,
+}
+
+impl Drop for Count {
+    fn drop(&mut self) {
+        self.connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_sub(self.transit.bytes(), Relaxed));
+    }
 }
 
 /// A body that is counted until the connection has dropped both it and all of its data.
 struct Counted {
     body: Body,
-    count: Arc<InTransit>,
+    count: Arc<Count>,
 }
 
-struct CountedData(Bytes, #[expect(dead_code, reason = "it is only dropped")] Arc<InTransit>);
+struct CountedData(Bytes, #[expect(dead_code, reason = "it is only dropped")] Arc<Count>);
 
 impl AsRef<[u8]> for CountedData {
     fn as_ref(&self) -> &[u8] {
@@ -105,7 +128,7 @@ impl HttpBody for Unsent {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let mut state = self.0.lock();
         let Some(state) = state.as_mut() else {
-            return Poll::Ready(Some(Err(axum::Error::new("the response was not read in time"))));
+            return Poll::Ready(Some(Err(axum::Error::new(NOT_READ))));
         };
         if state.rest.is_empty() {
             match ready!(Pin::new(&mut state.body).poll_frame(context)) {

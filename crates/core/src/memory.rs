@@ -26,8 +26,6 @@ const INDEX_PERCENT: u64 = 90;
 const REQUEST_COPIES: u64 = 3;
 /// The points of a response reserve this many times their size, because encoding them cannot be interrupted.
 const RESPONSE_COPIES: u64 = 4;
-/// A response of this size takes less memory than its connection, so it is sent however many others are unread.
-const TINY_RESPONSE_BYTES: usize = 4 << 10;
 
 /// How much memory there is, and how much is in use.
 #[derive(Debug)]
@@ -283,9 +281,6 @@ impl RequestMemory {
 
     /// Counts `bytes` of the answer that have been read.
     pub fn add_answer(&self, bytes: usize) -> Result<(), AnswerRefusal> {
-        if self.bytes() + bytes > TINY_RESPONSE_BYTES && self.account.budget().is_congested() {
-            return Err(AnswerRefusal::Others);
-        }
         self.reserve(bytes, RESPONSE_COPIES).map_err(|refusal| match refusal {
             Refusal::TooLarge { bytes_max } => AnswerRefusal::TooLarge { bytes_max: bytes_max / RESPONSE_COPIES },
             Refusal::Busy => AnswerRefusal::Others,

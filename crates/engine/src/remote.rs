@@ -302,7 +302,7 @@ fn encode_parts<P: Serialize>(parts: &[P], plans: &[Option<Arc<PartPlan>>]) -> V
 }
 
 fn decode_parts<P: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<Vec<(P, Option<Arc<PartPlan>>)>> {
-    let (parts, rest): (Vec<P>, &[u8]) = postcard::take_from_bytes(bytes)?;
+    let (parts, rest): (Vec<P>, &[u8]) = crate::polled::take_polled(bytes)?;
     let (mut plans, rest): (Vec<PartPlan>, &[u8]) = match rest.split_first() {
         Some((&PLANS_FORMAT, plans)) => postcard::take_from_bytes(plans).unwrap_or_default(),
         _ => Default::default(),

@@ -19,6 +19,7 @@ use quiver_payload::filter::CompiledFilter;
 use quiver_storage::{DAMAGED_POINTS_ADVICE, StorageError, count_damage};
 use serde_json::{Map, Value};
 
+use crate::fan_out::with_keys;
 use crate::{Error, Forbidden};
 
 /// What all points of a tenant have in their payloads.
@@ -89,7 +90,12 @@ impl Tenant {
         filter.unwrap_or_default().merged(self.filter.clone())
     }
 
-    /// Returns the wanted parts of those records that are the tenant's. They must have been read with their whole payloads.
+    /// Returns what must be read of a payload to tell whose it is, and to select what is `wanted`.
+    pub(crate) fn widened(&self, wanted: &PayloadSelector) -> PayloadSelector {
+        with_keys(wanted, self.fields.iter().map(|(path, _)| path))
+    }
+
+    /// Returns the wanted parts of those records that are the tenant's. They must have been read with a [wider](Tenant::widened) selector.
     pub(crate) fn shown(&self, records: Vec<Record>, wanted: &PayloadSelector) -> Result<Vec<Record>, Error> {
         let (filter, mut shown) = (CompiledFilter::new(&self.filter), Vec::with_capacity(records.len()));
         for mut record in records {

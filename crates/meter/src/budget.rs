@@ -58,6 +58,12 @@ pub struct InTransit {
     bytes: u64,
 }
 
+impl InTransit {
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
+
 impl Drop for InTransit {
     fn drop(&mut self) {
         self.budget.transit_bytes.fetch_sub(self.bytes, Relaxed);
@@ -80,9 +86,13 @@ impl Budget {
         InTransit { budget: Arc::clone(self), bytes }
     }
 
-    /// Returns whether so many responses are unread that no more points should be returned. Each may be too small to be refused by itself.
+    pub fn transit_bytes(&self) -> u64 {
+        self.transit_bytes.load(Relaxed)
+    }
+
+    /// Returns whether unread responses take too much memory together, although each may be small.
     pub fn is_congested(&self) -> bool {
-        self.transit_bytes.load(Relaxed) > (self.limit_bytes() / 8).max(4 * BUDGET_BYTES_MIN)
+        self.transit_bytes() > (self.limit_bytes() / 8).max(4 * BUDGET_BYTES_MIN)
     }
 
     /// Returns what the whole process may use.

@@ -159,6 +159,11 @@ fn unguarded(command: &[u8]) -> &[u8] {
     split_guard(command).map_or(command, |(_, command)| command)
 }
 
+/// Returns whether a command sets or overwrites payloads, without decoding it.
+pub(crate) fn brings_payload(command: &[u8]) -> bool {
+    matches!(unguarded(command), [COMMAND_FORMAT, SET_PAYLOAD | OVERWRITE_PAYLOAD, ..])
+}
+
 /// How many points a command may add, or make larger. 0: it deletes points, or is about a resharding.
 pub fn added_points(command: &[u8]) -> usize {
     let command = unguarded(command);
@@ -166,7 +171,7 @@ pub fn added_points(command: &[u8]) -> usize {
         return count;
     }
     // Decoding its payload could take hundreds of megabytes.
-    if matches!(command, [COMMAND_FORMAT, SET_PAYLOAD | OVERWRITE_PAYLOAD, ..]) {
+    if brings_payload(command) {
         return changed_points(command);
     }
     let of_op = |op: &PointOp| match op {
@@ -183,7 +188,7 @@ pub fn added_points(command: &[u8]) -> usize {
 
 /// Whether a command may add points, vectors or values of fields.
 pub(crate) fn may_add_data(command: &[u8]) -> bool {
-    if upserted_points(command).is_some() {
+    if upserted_points(command).is_some() || brings_payload(command) {
         return true;
     }
     match decode(unguarded(command)) {

@@ -69,8 +69,8 @@ impl Middleware {
             // Not counted: callers must not be able to create metric labels.
             return refusal(ApiError::unimplemented(request.uri().path().trim_start_matches('/')));
         };
-        let connection = request.extensions().get::<Arc<ConnectionState>>();
-        let _call = connection.filter(|_| need != Need::Nothing).map(ConnectionState::begin_call);
+        let connection = request.extensions().get::<Arc<ConnectionState>>().cloned();
+        let _call = connection.as_ref().filter(|_| need != Need::Nothing).map(ConnectionState::begin_call);
         let origin = state.responses.origin(&request);
         let explains = plan::is_wanted(request.headers());
         let event = |code: Code, collection| ResponseEvent {
@@ -97,7 +97,7 @@ impl Middleware {
         if code != Code::Ok {
             return response;
         }
-        response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), account)))
+        response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), account, connection)))
     }
 
     async fn respond(mut self, method: &'static str, need: Need, mut request: Request<Body>) -> Response<Body> {

@@ -210,7 +210,7 @@ async fn observe(
     let origin = settings.responses.origin(&request);
     let event = |status, collection| ResponseEvent { method, route, status, started, collection };
     let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
-    let account = budget.open();
+    let (account, connection) = (budget.open(), request.extensions().get().cloned());
     let (mut response, seen) = account.run_future(pin!(with_trace_or(started, next.run(request), given_up))).await;
     // Requests for all collections are not counted for any.
     let collection = seen.collection_id().filter(|_| route.starts_with(OF_A_COLLECTION));
@@ -225,7 +225,7 @@ async fn observe(
     }
     // Files are streamed, and have no size here.
     account.settle(response.body().size_hint().lower() as usize);
-    response.map(|body| unsent::charged(body, account))
+    response.map(|body| unsent::charged(body, account, connection))
 }
 
 /// The label of a method. Callers can send any text, so unknown ones share a label.

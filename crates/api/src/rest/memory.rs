@@ -162,7 +162,7 @@ pub(super) fn write_metrics(text: &mut Exposition, node: &NodeMemory, resident: 
 /// Writes the metrics of the memory that requests take.
 pub(super) fn write_request_metrics(text: &mut Exposition, budget: &quiver_meter::Budget) {
     text.gauge("quiver_request_memory_bytes", "memory of the requests in progress and of unsent responses")
-        .sample(&Labels::new(&[]), budget.held_bytes() as f64);
+        .sample(&Labels::new(&[]), (budget.held_bytes() + budget.transit_bytes()) as f64);
     text.counter("quiver_request_allocated_bytes_total", "bytes that finished requests have allocated")
         .sample(&Labels::new(&[]), budget.allocated_bytes() as f64);
 }

@@ -1,7 +1,7 @@
 //! The status and the text that a client gets for each error of the service.
 
 use quiver_model::collection::{NAMES_MAX, VectorConflict};
-use quiver_model::payload::PAYLOAD_BYTES_MAX;
+use quiver_model::payload::{GROWN_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use quiver_model::query::InvalidLevel;
 use quiver_service::{AdminError, BackupError, ChangeError, EngineError, Gap};
 use quiver_shard::BUCKETS_MAX;
@@ -88,7 +88,8 @@ impl From<EngineError> for ApiError {
                 "a single point, or a single change to many points, has {bytes} bytes; the limit is {bytes_max}"
             )),
             E::PayloadTooLarge { id } => ApiError::wrong_input(format_args!(
-                "point {id} was not changed, because its payload would have more than {} MiB of JSON",
+                "point {id} was not changed, because its payload would have more than {} MiB of JSON, or {} MiB if `key` has `[]`",
+                GROWN_BYTES_MAX >> 20,
                 PAYLOAD_BYTES_MAX >> 20
             )),
             E::AnswerTooLarge { bytes_max } => ApiError::bad_request(format_args!(

@@ -13,6 +13,7 @@ use quiver_runtime::task;
 use quiver_runtime::timing::CHILD_TIMEOUT_MIN;
 use quiver_shard::{self as shard, CopyBatch, Outcome, StoredPoint, encode_copy_batch, encode_copy_command};
 use quiver_storage::StorageError;
+use tokio::sync::Semaphore;
 
 use super::RETRY_AFTER;
 use super::hand_off::{HandOff, HandOffEnd};
@@ -23,6 +24,21 @@ const COPY_POINTS_MAX: usize = 256;
 const COPY_ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Entries of one parent that are proposed at the same time.
 const COPY_ENTRIES_AT_ONCE_MAX: usize = 4;
+
+/// The size of the entries that all parents of a node have in flight, unless a single point is larger.
+const COPY_BYTES_MAX: usize = 32 << 20;
+
+/// Limits the memory of all copies of a node. The size of an entry is known only once it has been read, so one is read at a time.
+pub(super) struct CopyRoom {
+    reading: tokio::sync::Mutex<()>,
+    bytes: Arc<Semaphore>,
+}
+
+impl Default for CopyRoom {
+    fn default() -> CopyRoom {
+        CopyRoom { reading: tokio::sync::Mutex::default(), bytes: Arc::new(Semaphore::new(COPY_BYTES_MAX)) }
+    }
+}
 
 /// A new shard that is being filled.
 pub(super) struct Child {
@@ -58,7 +74,7 @@ impl HandOff {
                 let (mut after, mut ids) = (after, ids);
                 loop {
                     // Points deleted since are among the changes.
-                    let (mut points, _) = self.read(&mut ids).await?;
+                    let (mut points, _, _room) = self.read(&mut ids).await?;
                     let last = if ids.is_empty() { upto.clone() } else { points.last().map(|point| point.id.clone()) };
                     for child in &self.children {
                         let points = points.extract_if(.., |point| child.range.owns(&point.id)).collect();
@@ -81,7 +97,7 @@ impl HandOff {
         let chunks: Vec<Vec<PointId>> = ids.chunks(COPY_POINTS_MAX).map(<[PointId]>::to_vec).collect();
         let copies = chunks.into_iter().map(|mut ids| async move {
             while !ids.is_empty() {
-                let (mut points, gone) = self.read(&mut ids).await?;
+                let (mut points, gone, _room) = self.read(&mut ids).await?;
                 for child in &self.children {
                     let points: Vec<_> = points.extract_if(.., |point| child.range.owns(&point.id)).collect();
                     let gone: Vec<_> = gone.iter().filter(|id| child.range.owns(id)).cloned().collect();
@@ -97,7 +113,12 @@ impl HandOff {
     }
 
     /// Takes as many of the first `ids` as fit into one entry. Returns their points as the children store them, and the IDs that are missing.
-    async fn read(&self, ids: &mut Vec<PointId>) -> Result<(Vec<StoredPoint>, Vec<PointId>), HandOffEnd> {
+    /// The last value holds their [room](CopyRoom).
+    async fn read(
+        &self,
+        ids: &mut Vec<PointId>,
+    ) -> Result<(Vec<StoredPoint>, Vec<PointId>, impl Sized + use<>), HandOffEnd> {
+        let _reading = self.room.reading.lock().await;
         let (shard, conversion, wanted) = (Arc::clone(&self.shard), Arc::clone(&self.conversion), ids.clone());
         let (points, missing) = blocking(move || {
             let (mut points, missing) = shard.read_stored(&wanted, COPY_ENTRY_BYTES_MAX)?;
@@ -106,7 +127,8 @@ impl HandOff {
         })
         .await?;
         ids.drain(..points.len() + missing.len());
-        Ok((points, missing))
+        let bytes = points.iter().map(StoredPoint::bytes).sum::<usize>().min(COPY_BYTES_MAX);
+        Ok((points, missing, Arc::clone(&self.room.bytes).acquire_many_owned(bytes as u32).await))
     }
 
     /// Returns once the child has applied it.

@@ -14,7 +14,7 @@ use quiver_runtime::timing::{CHILD_TIMEOUT_MAX, CHILD_TIMEOUT_MIN};
 use quiver_shard::{self as shard, CopyBatch, Fence, Shard, encode_copy_command};
 use quiver_storage::StorageError;
 
-use super::copy::{Child, blocking};
+use super::copy::{Child, CopyRoom, blocking};
 use super::{CHECK_INTERVAL, RETRY_AFTER, fenced_max};
 use crate::{ControlPlane, RunningShard, slot_range};
 
@@ -32,6 +32,7 @@ pub(super) async fn hand_off(
     control: &Arc<ControlPlane>,
     id: u64,
     running: Arc<RunningShard>,
+    room: &Arc<CopyRoom>,
 ) -> Result<(), HandOffEnd> {
     let parent = running.id;
     // A deposed leader must not claim the parent.
@@ -63,6 +64,7 @@ pub(super) async fn hand_off(
         id,
         share,
         children,
+        room: Arc::clone(room),
         conversion: Arc::new(conversion.unwrap_or_default()),
         running,
         shard: Arc::clone(&shard),
@@ -107,6 +109,7 @@ pub(super) struct HandOff {
     /// Its hash slots.
     pub(super) share: SlotRange,
     pub(super) children: Vec<Child>,
+    pub(super) room: Arc<CopyRoom>,
     /// Of its vectors to those of the children.
     pub(super) conversion: Arc<Conversion>,
     pub(super) watcher: u64,

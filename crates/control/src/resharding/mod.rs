@@ -27,6 +27,7 @@ use quiver_runtime::timing::{FENCED_FOR_FIRST, FENCED_FOR_MAX};
 use quiver_shard::{self as shard, Fence, encode_copy_command};
 
 use crate::{ControlPlane, RunningShard};
+use copy::CopyRoom;
 use hand_off::{HandOffEnd, hand_off};
 
 /// How often a leader checks its parents.
@@ -47,7 +48,7 @@ impl ControlPlane {
         self.membership.spawn(async move {
             let mut busy: BTreeSet<ShardId> = BTreeSet::new();
             let mut tasks: FuturesUnordered<BoxFuture<'static, ShardId>> = FuturesUnordered::new();
-            let mut pause = CHECK_INTERVAL;
+            let (mut pause, room) = (CHECK_INTERVAL, Arc::<CopyRoom>::default());
             // When there was nothing to do. There may be thousands of shards to look at.
             let mut quiet_since: Option<Instant> = None;
             loop {
@@ -71,7 +72,7 @@ impl ControlPlane {
                 }
                 (pause, quiet_since) = (CHECK_INTERVAL, None);
                 let Some(control) = weak.upgrade() else { return };
-                for (shard, work) in control.hand_off_tasks() {
+                for (shard, work) in control.hand_off_tasks(&room) {
                     if busy.insert(shard) {
                         tasks.push(work);
                     }
@@ -81,7 +82,7 @@ impl ControlPlane {
     }
 
     /// The work for the shards that this node leads.
-    fn hand_off_tasks(self: &Arc<ControlPlane>) -> Vec<(ShardId, BoxFuture<'static, ShardId>)> {
+    fn hand_off_tasks(self: &Arc<ControlPlane>, room: &Arc<CopyRoom>) -> Vec<(ShardId, BoxFuture<'static, ShardId>)> {
         // Read in this order, so that the state is at least as new as the index.
         let known = self.meta_group.applied_index();
         let state = self.meta.state();
@@ -99,9 +100,9 @@ impl ControlPlane {
             match (resharding, running.shard().fenced()) {
                 (Some(one), _) if !one.handed_off.contains(&id) => {
                     let control = Arc::clone(self);
-                    let resharding = one.id;
+                    let (resharding, room) = (one.id, Arc::clone(room));
                     work.push((id, Box::pin(async move {
-                        if let Err(why) = hand_off(&control, resharding, running).await {
+                        if let Err(why) = hand_off(&control, resharding, running, &room).await {
                             tracing::info!(shard = %id, %why, "resharding: stopped copying a shard");
                             let is_failure = matches!(why, HandOffEnd::Failed(_));
                             tokio::time::sleep(if is_failure { FAILED_PAUSE } else { RETRY_AFTER }).await;

@@ -3,15 +3,15 @@
 //! Points are fetched some at a time, and their memory is counted before the next ones are fetched: a read that needs too much of
 //! it fails, instead of the process.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use quiver_control::{ReadKind, ShardRoute};
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
 use quiver_model::datetime::Timestamp;
-use quiver_model::payload::PayloadForm;
-use quiver_model::{Filter, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
+use quiver_model::payload::{PayloadForm, ResultPayload, check_room_to_parse};
+use quiver_model::{Filter, Path, Payload, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
 use quiver_payload::filter::{needs_payload, needs_vectors};
 use quiver_shard::{FoundBy, Moment, NO_VERSION, ReadError, Shard};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -60,10 +60,12 @@ pub(crate) enum FetchOf {
 pub struct FetchedPoints {
     records: HashMap<(usize, PointId), Record>,
     labels: Vec<ShardLabel>,
-    /// For a tenant, with the part of the payloads that is wanted: they are read whole, to tell whose they are.
+    /// For a tenant, with the part of the payloads that is wanted: more is read, to tell whose they are.
     tenant: Option<(Arc<Tenant>, PayloadSelector)>,
     /// How many further times the answer has a point: with `order_by`, and in groups.
     repeats: HashMap<(usize, PointId), usize>,
+    /// The form in which the caller wants the payloads. Those from other nodes arrive as text.
+    form: PayloadForm,
     memory: Arc<RequestMemory>,
 }
 
@@ -76,6 +78,7 @@ impl FetchedPoints {
             labels: route.labels(),
             tenant: fetch.and_then(wanted),
             repeats: HashMap::new(),
+            form: fetch.map_or(PayloadForm::Parsed, |fetch| fetch.payload_form(route)),
             memory: Arc::clone(memory),
         }
     }
@@ -130,7 +133,10 @@ impl FetchedPoints {
     }
 
     /// Fails if there is no memory for them.
-    pub(super) fn add(&mut self, place: usize, records: Vec<Record>) -> Result<(), Error> {
+    pub(super) fn add(&mut self, place: usize, mut records: Vec<Record>) -> Result<(), Error> {
+        if self.form == PayloadForm::Parsed {
+            records.iter_mut().filter_map(|record| record.payload.as_mut()).try_for_each(parse)?;
+        }
         let (label, tenant, repeats, mut bytes) = (self.label(place), &self.tenant, &self.repeats, 0);
         self.records.reserve(records.len());
         let seen = match tenant {
@@ -176,14 +182,18 @@ pub struct Get {
     /// The shards of hundreds of shard keys may be asked for the same IDs.
     ids: Arc<[PointId]>,
     with_payload: Arc<PayloadSelector>,
-    /// It applies to the shards of this node only.
-    #[serde(skip)]
+    /// It is not sent, because both forms have the same encoding. Another node answers with the text, which costs it least.
+    #[serde(skip, default = "text_form")]
     payload_form: PayloadForm,
     with_vectors: Arc<VectorSelector>,
     /// See [`Fetch::filter`]. It comes last in a message, which has one `Get`: nodes of the first version do not look there, and send
     /// none.
     #[serde(deserialize_with = "filter_if_sent")]
     filter: Option<Arc<Filter>>,
+}
+
+fn text_form() -> PayloadForm {
+    PayloadForm::Text
 }
 
 fn filter_if_sent<'de, D: Deserializer<'de>>(last: D) -> Result<Option<Arc<Filter>>, D::Error> {
@@ -232,13 +242,29 @@ impl Get {
     }
 }
 
+fn parse(payload: &mut ResultPayload) -> Result<(), Error> {
+    if let ResultPayload::Text(json) = payload {
+        // If it fails, the reason is in the account.
+        check_room_to_parse(json.as_bytes(), None).or_else(|_| quiver_meter::check())?;
+        let unreadable =
+            |error| Error::Unavailable { why: format!("another node has sent a corrupted payload: {error}") };
+        *payload = Payload::from_json(json.as_bytes()).map_err(unreadable)?.into();
+    }
+    Ok(())
+}
+
 impl Fetch {
+    fn payload_form(&self, route: &CollectionRoute) -> PayloadForm {
+        if self.with_payload == PayloadSelector::All { route.context.payload_form } else { PayloadForm::Parsed }
+    }
+
     /// The reads of each shard, by its position; each id once. Fails if there is no memory for so many points.
     pub(super) fn per_shard(
         self,
         route: &CollectionRoute,
         found: &mut FetchedPoints,
     ) -> Result<Vec<(usize, Get)>, Error> {
+        let payload_form = self.payload_form(route);
         let count = match &self.of {
             FetchOf::Hits(hits) => hits.len(),
             FetchOf::Ids(ids) => ids.len(),
@@ -262,9 +288,10 @@ impl Fetch {
         // Ids pass as they did.
         let shows_more = self.with_payload != PayloadSelector::None || self.with_vectors != VectorSelector::None;
         let filter = self.filter.filter(|filter| shows_more && (needs_payload(filter) || needs_vectors(filter)));
-        let is_whole = self.with_payload == PayloadSelector::All;
-        let payload_form = if is_whole { route.context.payload_form } else { PayloadForm::Parsed };
-        let with_payload = Arc::new(if route.tenant.is_some() { PayloadSelector::All } else { self.with_payload });
+        let with_payload = Arc::new(match &route.tenant {
+            Some(tenant) => tenant.widened(&self.with_payload),
+            None => self.with_payload,
+        });
         let with_vectors = Arc::new(self.with_vectors);
         let get = |ids| Get {
             ids,
@@ -276,6 +303,17 @@ impl Fetch {
         let asked = ids.into_iter().enumerate().filter(|(_, ids)| !ids.is_empty());
         Ok(asked.map(|(place, ids)| (place, get(ids))).collect())
     }
+}
+
+/// Returns a selector of the top-level keys that `wanted` and these paths need.
+pub(crate) fn with_keys<'a>(wanted: &'a PayloadSelector, paths: impl Iterator<Item = &'a Path>) -> PayloadSelector {
+    let own = match wanted {
+        PayloadSelector::None => &[][..],
+        PayloadSelector::Include(own) => own,
+        PayloadSelector::All | PayloadSelector::Exclude(_) => return PayloadSelector::All,
+    };
+    let keys: BTreeSet<&String> = own.iter().chain(paths).map(|path| &path.first).collect();
+    PayloadSelector::Include(keys.into_iter().map(|key| Path { first: key.clone(), rest: Vec::new() }).collect())
 }
 
 /// Returns the IDs that each shard owns, without repetitions. Shards that own the same ones share their list.
@@ -295,16 +333,14 @@ fn owned_by(shards: &[ShardRoute], ids: &[PointId]) -> Vec<Arc<[PointId]>> {
 
 #[cfg(test)]
 mod tests {
-    use quiver_model::payload::{PayloadJson, ResultPayload};
-
     use super::*;
 
     #[test]
     fn records_have_the_same_bytes_between_nodes_in_both_forms() {
         let sent = b"\x00\x07\x01\x07{\"a\":1}\x00\x00\x00";
-        let parsed: Record = postcard::from_bytes(sent).unwrap();
-        let text = Record { payload: PayloadJson::new(br#"{"a":1}"#).map(ResultPayload::Text), ..parsed.clone() };
-        assert!(matches!(parsed.payload, Some(ResultPayload::Parsed(_))));
+        let text: Record = postcard::from_bytes(sent).unwrap();
+        assert!(matches!(text.payload, Some(ResultPayload::Text(_))));
+        let parsed = Record { payload: Some(Payload::from_json(br#"{"a":1}"#).unwrap().into()), ..text.clone() };
         assert_eq!([parsed, text].map(|record| postcard::to_stdvec(&record).unwrap()), [sent; 2]);
     }
 

@@ -14,8 +14,8 @@ mod scatter;
 mod schedule;
 mod traits;
 
-pub(crate) use fetch::FetchOf;
 pub use fetch::{Fetch, FetchedPoints, Get};
+pub(crate) use fetch::{FetchOf, with_keys};
 pub(crate) use local::make_part;
 pub use traits::{FanOutRead, FetchRead, MergeContext, Merged, NoShardRead, PartOf, ShardRead, Step};
 pub(crate) use traits::{MadePart, and_unexpired};

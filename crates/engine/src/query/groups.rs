@@ -146,13 +146,14 @@ impl Engine {
                     continue;
                 }
                 // Otherwise one group that has few points would make it rescore all that the widest prefetches find.
-                let found =
-                    if groups.len() == grouping.group_count && matches!(level.core.ranking, Resolved::Nearest(_)) {
-                        let ids: Vec<GroupId> = groups.iter().map(|(id, _)| id.clone()).collect();
-                        Box::pin(self.keyed_within(route, &level, &ids, grouping, options)).await?
-                    } else {
-                        self.keyed(route, &level, take, grouping, options).await?
-                    };
+                let found = if groups.len() == grouping.group_count
+                    && matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_))
+                {
+                    let ids: Vec<GroupId> = groups.iter().map(|(id, _)| id.clone()).collect();
+                    Box::pin(self.keyed_within(route, &level, &ids, grouping, options)).await?
+                } else {
+                    self.keyed(route, &level, take, grouping, options).await?
+                };
                 groups = grouping.groups(&found.hits)?;
                 if groups.iter().map(|(_, hits)| hits.len()).sum::<usize>() == wanted {
                     break;

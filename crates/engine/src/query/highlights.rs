@@ -20,6 +20,7 @@ use quiver_text::{Highlighter, Tokenizer};
 use super::resolve::{Level, Resolved};
 use super::typos::{Correction, text_index};
 use super::words::word_searches;
+use crate::fan_out::with_keys;
 use crate::inference::wrong_input;
 use crate::route::CollectionRoute;
 use crate::vector_models::vector_models;
@@ -78,7 +79,8 @@ pub(super) fn take(
             let spec = |params| FieldSpec::new(path.clone(), FieldIndexKind::Text(params));
             indexes.entry(path.clone()).or_insert_with(|| text_index(route, path).cloned().map(spec));
         }
-        let with_payload = std::mem::replace(with_payload, PayloadSelector::All);
+        let needed = with_keys(with_payload, indexes.keys().chain([&request.field]));
+        let with_payload = std::mem::replace(with_payload, needed);
         let corrections = Vec::new();
         all.insert(
             place,

@@ -8,7 +8,7 @@ use quiver_core::distance::score_from_distance;
 use quiver_core::index::{QuantizationParams, Stop};
 use quiver_model::payload::PayloadForm;
 use quiver_model::query::{Direction, OrderBy, OrderValue, SearchOptions};
-use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Record, ScoredPoint, Vector};
+use quiver_model::{Condition, Filter, Metric, PointId, Record, ScoredPoint, Vector};
 use quiver_shard::{
     Among, FoundBy, Hit, Nearest, Needs, RandomSample, Rank, ReadError, Scoring, Searched, Shard, TextSearch,
 };
@@ -96,7 +96,7 @@ impl LevelRead {
         let Some(ResultFields { with_payload, with_vectors }) = &self.fields else { return Ok(Part::Hits(hits)) };
         let (ids, mut records): (Vec<PointId>, _) = (hits.iter().map(|hit| hit.id.clone()).collect(), Vec::new());
         let found_by = query.filter.map(|filter| FoundBy { filter, since });
-        shard.fetch(&ids, found_by, (with_payload, PayloadForm::Parsed, with_vectors), stop, &mut |some| {
+        shard.fetch(&ids, found_by, (with_payload, PayloadForm::Text, with_vectors), stop, &mut |some| {
             records.extend(some);
             true
         })?;
@@ -145,8 +145,10 @@ impl LevelRead {
             ),
         };
         let core = Core { filter: Some(Arc::new(tenant.within(filter))), options, ..Core::clone(&self.core) };
-        // Whole payloads show whose points they are.
-        let fields = self.fields.clone().map(|fields| ResultFields { with_payload: PayloadSelector::All, ..fields });
+        let fields = self
+            .fields
+            .clone()
+            .map(|fields| ResultFields { with_payload: tenant.widened(&fields.with_payload), ..fields });
         LevelRead { fields, ..LevelRead::new(Arc::new(core), self.wanted) }
     }
 
@@ -440,7 +442,9 @@ impl FanOutRead for AmongRead {
     }
 
     fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
-        Ok(AmongRead { of_shards: self.of_shards.iter().map(|read| Arc::new(read.within(tenant))).collect() })
+        // Each shard gets a copy of the query.
+        let within = |read: &Arc<LevelRead>| quiver_meter::poll().map(|()| Arc::new(read.within(tenant)));
+        Ok(AmongRead { of_shards: self.of_shards.iter().map(within).collect::<Result<_, _>>()? })
     }
 
     fn per_shard(read: &Arc<Self>, _count: usize) -> Vec<Arc<LevelRead>> {

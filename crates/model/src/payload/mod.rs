@@ -18,7 +18,7 @@ pub use partial::parse_keys;
 pub use path::{Path, PathError, Segment};
 pub use result::{PayloadForm, ResultPayload};
 pub use size::{check_room_to_parse, parsed_bytes};
-pub use text_edit::{EditError, PAYLOAD_BYTES_MAX, TextEdit};
+pub use text_edit::{EditError, GROWN_BYTES_MAX, PAYLOAD_BYTES_MAX, TextEdit};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};

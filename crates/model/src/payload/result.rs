@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::size::SHORT_BYTES;
 use super::{Payload, PayloadJson, parse_keys, parsed_bytes};
@@ -19,8 +19,7 @@ pub enum PayloadForm {
 }
 
 /// A payload in either form. Both are serialized like a [`Payload`].
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(from = "Payload")]
+#[derive(Clone, Debug, PartialEq)]
 pub enum ResultPayload {
     Parsed(Payload),
     Text(PayloadJson),
@@ -74,6 +73,17 @@ impl Default for ResultPayload {
 impl From<Payload> for ResultPayload {
     fn from(payload: Payload) -> ResultPayload {
         ResultPayload::Parsed(payload)
+    }
+}
+
+/// In a binary format, it stays text.
+impl<'de> Deserialize<'de> for ResultPayload {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if deserializer.is_human_readable() {
+            return Payload::deserialize(deserializer).map(ResultPayload::Parsed);
+        }
+        let json = PayloadJson::new(<&[u8]>::deserialize(deserializer)?);
+        json.map(ResultPayload::Text).ok_or_else(|| serde::de::Error::custom("a payload is not a JSON object"))
     }
 }
 

@@ -15,6 +15,9 @@ use super::{Path, Payload, Segment};
 /// of the store holds several payloads at once.
 pub const PAYLOAD_BYTES_MAX: usize = 32 << 20;
 
+/// No change may grow a payload beyond this, because changing it takes several times its size.
+pub const GROWN_BYTES_MAX: usize = 128 << 20;
+
 /// Why a payload was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum EditError {
@@ -64,12 +67,13 @@ impl TextEdit {
         TextEdit { path: Vec::new(), action: Action::Remove(paths), text_bytes: 0 }
     }
 
-    /// Returns the changed text. Beyond [`PAYLOAD_BYTES_MAX`], a payload may still grow by the size of the change itself.
+    /// Returns the changed text. Beyond [`PAYLOAD_BYTES_MAX`], a payload may still grow by the size of the change itself, up to
+    /// [`GROWN_BYTES_MAX`].
     pub fn apply(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
         // A step of the path may create an object, and each byte of its key may be an escape of six.
         let created = |step: &Segment| if let Segment::Key(key) = step { 6 * key.len() + 6 } else { 2 };
         let own_bytes = self.text_bytes + self.path.iter().map(created).sum::<usize>();
-        self.apply_within(json, PAYLOAD_BYTES_MAX.max(json.len() + own_bytes))
+        self.apply_within(json, (json.len() + own_bytes).clamp(PAYLOAD_BYTES_MAX, GROWN_BYTES_MAX).max(json.len()))
     }
 
     /// Like [`TextEdit::apply`], without a limit. It is for the small members that the server adds.

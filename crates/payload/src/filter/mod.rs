@@ -241,7 +241,7 @@ pub fn word_count(filter: &Filter) -> usize {
 /// Returns about how many words a tokenizer finds in a text.
 pub fn text_word_count(text: &str) -> usize {
     // In some scripts, each letter is a word.
-    text.split(|letter: char| !letter.is_ascii_alphanumeric() && !('\u{80}'..'\u{E00}').contains(&letter)).count()
+    text.split(|letter: char| !letter.is_alphanumeric() || letter >= '\u{E00}').count()
 }
 
 /// Whether some condition, at any depth, tolerates typos.

@@ -298,7 +298,7 @@ async fn points_out_of_place_are_damage() {
         writer.collection(&header).unwrap();
         writer.shard(0).unwrap();
         let mut upserts = Upserts::new(|command: Vec<u8>, count| writer.points(&command, count));
-        ids.iter().for_each(|id| upserts.push(point(*id, &[1.0])).unwrap());
+        ids.iter().for_each(|id| upserts.push(point(*id, &[1.0]).into()).unwrap());
         upserts.finish().unwrap();
         let written = writer.finish().unwrap().out;
         let mut reader = Reader::new(written.as_slice()).unwrap();

@@ -9,20 +9,24 @@ use quiver_core::memory::{ApplyTurn, Memory, MemoryUse};
 use quiver_storage::StorageError;
 
 use super::{Applier, Entry};
-use crate::command::{PART_BYTES_MAX, expanding_bytes};
+use crate::command::{PART_BYTES_MAX, brings_payload, expanding_bytes};
 
 /// Decoding takes up to about this many times the size of a command.
 const DECODED_PER_ENCODED: usize = 64;
 /// Smaller commands need no turn.
 const LARGE_COMMAND_BYTES: usize = 128 << 10;
+/// This is the limit for a change of payloads, which hundreds of shards may hold while they wait for their turns at stored points.
+const LARGE_PAYLOAD_BYTES: usize = 8 << 10;
 
 impl Applier {
     /// Calls `apply`, but first waits for a turn if one of the commands is large once it is decoded.
     pub(super) fn in_turn<T>(&self, entries: &[Entry<'_>], apply: impl FnOnce() -> T) -> T {
-        let large =
-            entries.iter().filter_map(|entry| entry.command).filter(|command| command.len() > LARGE_COMMAND_BYTES);
-        let bytes = large.map(expanding_bytes).max().unwrap_or(0);
-        let Some(memory) = (bytes > LARGE_COMMAND_BYTES).then(|| self.memory()).flatten() else { return apply() };
+        let is_large = |command: &&[u8]| {
+            let bytes_max = if brings_payload(command) { LARGE_PAYLOAD_BYTES } else { LARGE_COMMAND_BYTES };
+            command.len() > bytes_max && expanding_bytes(command) > bytes_max
+        };
+        let bytes = entries.iter().filter_map(|entry| entry.command).filter(is_large).map(expanding_bytes).max();
+        let Some((bytes, memory)) = bytes.and_then(|bytes| Some((bytes, self.memory()?))) else { return apply() };
         let _turn = memory.wait_for_turn(MemoryUse::Commands);
         let applied = apply();
         release(&memory, bytes * DECODED_PER_ENCODED);

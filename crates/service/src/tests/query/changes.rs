@@ -78,7 +78,7 @@ async fn points_that_no_longer_pass_the_filter_are_not_shown() {
         let vectors_only = ResultFields { with_payload: PayloadSelector::None, with_vectors: VectorSelector::All };
         for fields in [fields.clone(), vectors_only] {
             begin().await;
-            let read = Arc::new(ResultFieldsRead { hits: hits.clone(), filter: level.passed(), fields });
+            let read = Arc::new(ResultFieldsRead { hits: hits.clone(), filter: level.passed().unwrap(), fields });
             let read = Overtaken { read, change: Arc::clone(&change) };
             assert_eq!(shown(&service.engine.gather_one(&route, read, READ).await.unwrap()), [(3, 3.0), (1, 1.0)]);
         }

@@ -48,6 +48,7 @@ impl Edit<'_> {
     /// Whether the point, which exists, had expired when the current command was sent.
     fn is_expired(&self, id: &PointId) -> Result<bool, StorageError> {
         let Some(time) = &self.guard.time else { return Ok(false) };
+        let _turn = self.brief_turn();
         let payload = self.payload(id)?.for_keys(&time.expiry.payload_keys());
         Ok(time.expiry.is_stored_expired(&payload, time.earliest))
     }

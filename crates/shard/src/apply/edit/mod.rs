@@ -425,6 +425,7 @@ impl<'a> Edit<'a> {
     }
 
     fn matches(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, StorageError> {
+        let _turn = condition.needs_payload().then(|| self.brief_turn());
         let payload = if condition.needs_payload() {
             self.payload(id)?.for_keys(condition.payload_keys())
         } else {

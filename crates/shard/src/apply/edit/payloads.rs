@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use quiver_core::memory::ApplyTurn;
 use quiver_model::collection::note_written_at;
 use quiver_model::payload::{EditError, TextEdit};
 use quiver_model::{Payload, PointId, PointSelector, PointVersion};
@@ -96,6 +97,11 @@ impl<'a> Edit<'a> {
     /// To be called before a stored point is read in order to change it.
     pub(super) fn take_turn(&mut self) {
         self.turn = self.turn.take().or_else(|| self.applier.turn_for_payloads());
+    }
+
+    /// Returns a turn for testing a stored payload, unless it has one already.
+    pub(super) fn brief_turn(&self) -> Option<ApplyTurn> {
+        self.turn.is_none().then(|| self.applier.turn_for_payloads()).flatten()
     }
 
     /// Lets other shards change payloads, unless the pending changes take much memory.
