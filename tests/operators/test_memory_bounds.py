@@ -8,6 +8,7 @@ import re
 import string
 import time
 
+import jwt
 import pytest
 from deployment import eventually, kill, start, stop
 from rest_calls import Refused, call
@@ -257,3 +258,26 @@ def test_a_payload_does_not_grow_without_a_limit(site):
     with pytest.raises(Refused, match="point 0 was not changed"):
         call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"e": "x" * 30_000_000}})
     assert [count(node, {"is_empty": {"key": key}}) for key in "de"] == [0, 1]
+
+
+def test_a_tenant_reads_only_the_keys_that_it_needs(site):
+    key = "a key that is long enough to sign tokens"
+    start(node := site.node({"SERVICE__API_KEY": key, "SERVICE__JWT_RBAC": "true"}))
+    node.headers = {"api-key": key}
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}})
+    for n in range(20):
+        node.write("c", [n], payload={"owner": "ann", "number": n, "items": [{"a": 1}] * 10_000})
+    node.headers = {"api-key": jwt.encode({"access": [{"collection": "c", "access": "r", "payload": {"owner": "ann"}}]}, key)}
+    with takes_at_most(node, 40):
+        points = call(node, "POST", POINTS, {"ids": list(range(20)), "with_payload": ["number"]})
+    assert [point["payload"] for point in points] == [{"number": n} for n in range(20)]
+
+
+def test_payloads_from_other_nodes_are_not_parsed(site):
+    nodes, payload = site.cluster(), {"items": [{"a": 1}] * 10_000}
+    call(nodes[0], "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 3, "replication_factor": 1})
+    for n in range(30):
+        nodes[0].write("c", [n], payload=payload)
+    with takes_at_most(nodes[1], 40):
+        points = call(nodes[1], "POST", POINTS, {"ids": list(range(30))})
+    assert [point["payload"] for point in points] == [payload] * 30

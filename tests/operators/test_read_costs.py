@@ -89,7 +89,8 @@ def test_groups_that_cannot_be_filled_cost_few_reads(site):
     assert [len(group["hits"]) for group in found] == [2] * 5 and 0 < reads <= 2 * usual
 
 
-def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site):
+@pytest.mark.parametrize("has_formula", [False, True])
+def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site, has_formula):
     """The prefetch has small vectors in memory, and the query has large ones on disk. Each point's partner is far from it."""
     start(node := site.node())
     config = {"small": {"size": 1, "distance": "Euclid"}, "large": {"size": ROWS.shape[1], "distance": "Euclid", "on_disk": True}}
@@ -97,6 +98,8 @@ def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site):
     points = [{"id": n, "vector": {"small": [n], "large": row}, "payload": {"pair": n % 6_000}} for n, row in enumerate(ROWS.tolist())]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
     request = {"prefetch": {"query": [0], "using": "small", "limit": 100}, "query": ROWS[0].tolist(), "using": "large"}
+    if has_formula:
+        request = {"prefetch": request, "query": {"formula": {"mult": [-1, "$score"]}}}
     body = request | {"group_by": "pair", "limit": 5, "group_size": 3}
     plan = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S).text
     assert '"plan"' in plan and sum(map(int, re.findall(r'"payloads":(\d+)', plan))) < COUNT

@@ -32,6 +32,8 @@ use crate::{EngineError, Error, Snapshots};
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Blocks that are proposed at once, so that they share syncs of the log. Their order does not matter, as no two have the same point.
 const PROPOSALS_MAX: usize = 4;
+/// A larger block waits for all proposals before it, because each of them is held in several copies.
+const SHARED_BLOCK_BYTES_MAX: usize = 8 << 20;
 
 /// A collection to be created.
 pub(super) struct Temporary {
@@ -155,7 +157,8 @@ impl Snapshots {
         let (mut proposals, mut graph_nodes) = (FuturesUnordered::new(), self.replica_nodes(shard));
         loop {
             // All other items need the preceding points to be applied.
-            let in_flight_max = if matches!(next, Some(Item::Points(_))) { PROPOSALS_MAX - 1 } else { 0 };
+            let is_small = matches!(&next, Some(Item::Points(command)) if command.len() <= SHARED_BLOCK_BYTES_MAX);
+            let in_flight_max = if is_small { PROPOSALS_MAX - 1 } else { 0 };
             while proposals.len() > in_flight_max {
                 proposals.try_next().await?;
             }

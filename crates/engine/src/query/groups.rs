@@ -8,6 +8,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, try_join_all};
 use quiver_core::index::Stop;
 use quiver_meter::Refusal;
 use quiver_model::field_index::FieldIndexKind;
@@ -146,9 +147,7 @@ impl Engine {
                     continue;
                 }
                 // Otherwise one group that has few points would make it rescore all that the widest prefetches find.
-                let found = if groups.len() == grouping.group_count
-                    && matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_))
-                {
+                let found = if groups.len() == grouping.group_count && rescores(&level) {
                     let ids: Vec<GroupId> = groups.iter().map(|(id, _)| id.clone()).collect();
                     Box::pin(self.keyed_within(route, &level, &ids, grouping, options)).await?
                 } else {
@@ -226,7 +225,9 @@ impl Engine {
         grouping: &Grouping,
         options: ReadOptions,
     ) -> Result<Keys, Error> {
-        if is_indexed(route, &grouping.path) {
+        // The scores of a fusion depend on the other points that it gets, and a formula may use them.
+        let uses_ranks = matches!(level.core.ranking, Resolved::Formula(_)) && has_fusion(level);
+        if is_indexed(route, &grouping.path) && !uses_ranks {
             let (mut level, inside) = (level.clone(), in_groups(&grouping.path, ids));
             for core in level.cores() {
                 let own = core.filter.as_deref().cloned().unwrap_or_default();
@@ -236,11 +237,31 @@ impl Engine {
             return self.keyed(route, &level, usize::MAX, grouping, options).await;
         }
         // A filter would read the payloads of the whole collection.
-        let (found, ids) = (self.run_prefetches(route, level, options).await?.concat(), HashSet::<_>::from_iter(ids));
-        let keyed = self.keys_of(route, level, &found, grouping, options).await?.hits.into_iter();
-        let inside = keyed.filter(|(_, own)| own.iter().any(|id| ids.contains(id))).map(|(hit, _)| hit).collect();
-        let hits = self.rank(route, level, &[inside], Page { offset: 0, limit: usize::MAX }, options).await?;
+        let hits = self.hits_within(route, (level, usize::MAX), &ids.iter().collect(), grouping, options).await?;
         self.keys_of(route, level, &hits, grouping, options).await
+    }
+
+    /// Returns those of a level's best hits that are in these groups. Other points are dropped before they would be rescored.
+    fn hits_within<'a>(
+        &'a self,
+        route: &'a CollectionRoute,
+        (level, limit): (&'a Level, usize),
+        ids: &'a HashSet<&GroupId>,
+        grouping: &'a Grouping,
+        options: ReadOptions,
+    ) -> BoxFuture<'a, Result<Vec<ScoredHit>, Error>> {
+        Box::pin(async move {
+            if !rescores(level) {
+                let keyed = self.keyed(route, level, limit, grouping, options).await?.hits.into_iter();
+                return Ok(keyed
+                    .filter(|(_, own)| own.iter().any(|id| ids.contains(id)))
+                    .map(|(hit, _)| hit)
+                    .collect());
+            }
+            let within = |below: &'a Level| self.hits_within(route, (below, below.core.limit), ids, grouping, options);
+            let lists = try_join_all(level.prefetches.iter().map(within)).await?;
+            self.rank(route, level, &lists, Page { offset: 0, limit }, options).await
+        })
     }
 
     async fn keys_of(
@@ -282,6 +303,16 @@ fn is_indexed(route: &CollectionRoute, path: &Path) -> bool {
         Some(FieldIndexKind::Integer(params)) => params.lookup != Some(false),
         _ => false,
     }
+}
+
+/// Whether a level gives each hit of its prefetches a new score that does not depend on the other hits.
+fn rescores(level: &Level) -> bool {
+    !level.prefetches.is_empty()
+        && matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
+}
+
+fn has_fusion(level: &Level) -> bool {
+    matches!(level.core.ranking, Resolved::Fusion(_)) || level.prefetches.iter().any(has_fusion)
 }
 
 fn has_rerank(level: &QueryLevel) -> bool {

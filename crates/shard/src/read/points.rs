@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use quiver_core::index::{NotIntact, Stop};
+use quiver_core::index::Stop;
 use quiver_model::payload::{PayloadForm, PayloadJson, ResultPayload, check_room_to_parse, parse_keys};
 use quiver_model::point::vectors_bytes;
 use quiver_model::vector::split_stored_name;
@@ -129,7 +129,7 @@ impl Reader {
             records.push(new_record(id, payload, (*with_vectors != VectorSelector::None).then(NamedVectors::new)));
             slots.push(location.slot);
         }
-        Ok(self.add_vectors(&mut records, (&pin, &slots), with_vectors).is_ok().then_some(records))
+        Ok(self.add_vectors(&mut records, (&pin, &slots), with_vectors)?.then_some(records))
     }
 
     /// Reads everything from one view of the store.
@@ -143,6 +143,7 @@ impl Reader {
         let columns: BTreeSet<VectorName> = self.state.columns.read().keys().cloned().collect();
         let (mut records, keys) = (Vec::with_capacity(ids.len()), selected_keys(with_payload));
         for id in ids {
+            quiver_meter::poll().map_err(|_| ReadError::Stopped)?;
             let Some((json, stored)) = view.point_as_json(id)? else { continue };
             let wanted = (with_payload, keys.as_ref(), PayloadForm::Parsed);
             let Some(payload) = self.shown_payload(id, json, condition, wanted)? else { continue };
@@ -200,24 +201,30 @@ impl Reader {
         self.state.store.payload(id).map_or_else(ReadError::from, |_| ReadError::Replaced)
     }
 
-    /// Adds the selected vectors of each slot to the record at the same position.
+    /// Adds the selected vectors of each slot to the record at the same position. Returns whether they were all intact.
     fn add_vectors(
         &self,
         records: &mut [Record],
         (pin, slots): (&Pin<'_>, &[Slot]),
         select: &VectorSelector,
-    ) -> Result<(), NotIntact> {
+    ) -> Result<bool, ReadError> {
         if *select == VectorSelector::None {
-            return Ok(());
+            return Ok(true);
         }
         let columns = self.state.columns.read();
         let named = columns.iter().map(|(stored, column)| (split_stored_name(stored).0, column));
         for (name, column) in named.filter(|(name, _)| is_chosen(select, name)) {
-            for (record, vector) in records.iter_mut().zip(column.intact_vectors(pin, slots)?) {
-                record.vectors.get_or_insert_default().extend(vector.map(|vector| (name.to_owned(), vector)));
+            // Only dense vectors have a size that is known before they are read.
+            let at_once = if column.dense().is_some() { GET_POINTS_MAX } else { 1 };
+            for (records, slots) in records.chunks_mut(at_once).zip(slots.chunks(at_once)) {
+                quiver_meter::poll().map_err(|_| ReadError::Stopped)?;
+                let Ok(vectors) = column.intact_vectors(pin, slots) else { return Ok(false) };
+                for (record, vector) in records.iter_mut().zip(vectors) {
+                    record.vectors.get_or_insert_default().extend(vector.map(|vector| (name.to_owned(), vector)));
+                }
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     pub(crate) fn versions_of(&self, ids: &[PointId]) -> Vec<(PointId, PointVersion)> {
