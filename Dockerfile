@@ -6,7 +6,7 @@
 # As everywhere, it listens on loopback unless told otherwise: a server without a key must not be reachable by accident.
 
 # The web console, which becomes a part of the binary.
-FROM node:22-bookworm-slim AS console
+FROM node:26-bookworm-slim AS console
 
 WORKDIR /console
 COPY console/package.json console/package-lock.json ./
@@ -15,7 +15,7 @@ COPY console .
 RUN node build.mjs /out
 
 # This stage and the last are of one Debian: the binary uses its C and C++ libraries, and RocksDB is compiled into it.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 
 # bindgen reads RocksDB's header with it; the compilers are in the image. Versions are those of the base image's release.
 # hadolint ignore=DL3008

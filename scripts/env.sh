@@ -6,7 +6,8 @@ ROOT="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 cd "$ROOT"
 export QUIVER_CACHE="${QUIVER_CACHE:-$HOME/.cache/quiver}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$QUIVER_CACHE/target}"
-export PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
+# scripts/setup puts Node.js into the cache if that of the system is too old.
+export PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$QUIVER_CACHE/node/bin:$PATH"
 export PYTHONPYCACHEPREFIX="$QUIVER_CACHE/pycache"
 # Container images often set this. Every Python process would then compile its imports again, which takes seconds.
 unset PYTHONDONTWRITEBYTECODE
@@ -118,14 +119,10 @@ use_cargo_tool() {
     PATH="$prefix/bin:$PATH"
 }
 
-# Lets `cargo -Zbuild-std` compile the standard library, whose sources come from rustup or else from conda-forge.
+# Lets `cargo -Zbuild-std` compile the standard library.
 use_standard_library_sources() {
     export RUSTC_BOOTSTRAP=1
-    if [[ -d "$(rustc --print sysroot)/lib/rustlib/src" ]] || rustup component add rust-src 2>/dev/null; then return; fi
-    grep -qF "/rust-src-$(rustc -V | cut -d' ' -f2)-" .config/conda/rust-sources.*.lock ||
-        fail "this toolchain lacks the component rust-src, and .config/conda pins that of another version"
-    __CARGO_TESTS_ONLY_SRC_ROOT="$(scripts/conda rust-sources)/lib/rustlib/src/rust/library"
-    export __CARGO_TESTS_ONLY_SRC_ROOT
+    [[ -d "$(rustc --print sysroot)/lib/rustlib/src" ]] || rustup component add rust-src || fail "this toolchain lacks the component rust-src"
 }
 
 # Many tests wait for a timer or a disk, so more of them run at once than there are cores.

@@ -49,7 +49,7 @@ fn depth(payload: &Payload) -> usize {
 
 fn stored(payload: &Payload) {
     assert_eq!(Payload::from_json(&payload.to_json()).unwrap(), *payload, "a payload round-trips through storage");
-    let logged = postcard::to_stdvec(payload).unwrap();
+    let logged = postcard::to_vec(payload).unwrap();
     assert_eq!(postcard::from_bytes::<Payload>(&logged).unwrap(), *payload, "a payload round-trips through the log");
 }
 

@@ -71,7 +71,7 @@ impl Server {
     async fn wait_until_ready(&mut self, http_port: u16, log_path: &Path) {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            crate::install_crypto_provider();
+            quiver_tls::install_provider();
             let answer = reqwest::get(format!("http://127.0.0.1:{http_port}/readyz")).await;
             if answer.is_ok_and(|answer| answer.status().is_success()) {
                 return;
@@ -202,7 +202,7 @@ async fn points_are_queried_scrolled_counted_and_retrieved() {
 
     let searches = vec![
         QueryPointsBuilder::new(COLLECTION).query(vec![1.0, 0.0, 0.0]).limit(1).build(),
-        QueryPointsBuilder::new(COLLECTION).query(vec![0.0, 1.0, 0.0]).score_threshold(1.0).build(),
+        QueryPointsBuilder::new(COLLECTION).query(vec![0.0, 1.0_f32, 0.0]).score_threshold(1.0).build(),
     ];
     let batches = client.query_batch(QueryBatchPointsBuilder::new(COLLECTION, searches)).await.unwrap().result;
     assert_eq!(batches.iter().map(|batch| batch.result.len()).collect::<Vec<_>>(), [1, 0]);

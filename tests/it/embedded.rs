@@ -24,7 +24,7 @@ fn settings(folder: &Path, host: &str) -> Settings {
 }
 
 async fn send(server: &Server, method: Method, path: &str, body: Value) -> reqwest::Result<String> {
-    crate::install_crypto_provider();
+    quiver_tls::install_provider();
     let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build()?;
     let request = client.request(method, format!("http://{}{path}", server.rest_address())).json(&body);
     request.send().await?.error_for_status()?.text().await

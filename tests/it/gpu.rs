@@ -112,7 +112,7 @@ fn recall(found: &[Hits], truth: &[Hits]) -> f64 {
 
 #[test]
 fn a_graph_and_batches_by_a_gpu_are_as_good_as_by_the_processor() {
-    crate::install_crypto_provider();
+    quiver_tls::install_provider();
     let folder = tempfile::tempdir().unwrap();
     let settings =
         ["GPU__INDEXING", "GPU__SEARCH", "GPU__ALLOW_INTEGRATED", "GPU__ALLOW_EMULATED"].map(|name| (name, "true"));

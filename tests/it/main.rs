@@ -3,12 +3,6 @@
 // Test helpers may panic, too; clippy exempts only functions marked as tests.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
-/// Must be called before an HTTP client is built: `reqwest` is built without a default crypto provider.
-fn install_crypto_provider() {
-    // Further calls fail and have no effect.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-}
-
 mod access;
 mod audit;
 mod backups;

@@ -148,7 +148,7 @@ impl Drop for Server {
 
 /// A new client: idle connections of a shared pool would delay a graceful shutdown.
 pub(crate) fn client() -> Client {
-    crate::install_crypto_provider();
+    quiver_tls::install_provider();
     Client::builder().timeout(TIMEOUT).build().unwrap()
 }
 

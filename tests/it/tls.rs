@@ -14,7 +14,7 @@ use reqwest::Method;
 use reqwest::blocking::{Client, ClientBuilder};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::{ClientConnection, RootCertStore};
 use serde_json::{Value, json};
 use tonic::transport::{ClientTlsConfig, Endpoint};
 
@@ -61,7 +61,7 @@ impl Authority {
 
     /// A client that trusts this authority only.
     fn client(&self) -> ClientBuilder {
-        crate::install_crypto_provider();
+        quiver_tls::install_provider();
         let authority = reqwest::Certificate::from_pem(self.pem.as_bytes()).unwrap();
         Client::builder().timeout(TIMEOUT).tls_certs_only([authority])
     }
@@ -106,10 +106,9 @@ fn is_served_over_grpc(server: &Server, tls: ClientTlsConfig) -> bool {
 
 /// The protocol that the server chooses from these; `None` if it ends the handshake.
 fn negotiated(address: SocketAddr, authority: &Authority, protocols: &[&str]) -> Option<String> {
-    crate::install_crypto_provider();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem.as_bytes()).unwrap()).unwrap();
-    let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let mut config = quiver_tls::client_builder().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
     let mut connection = ClientConnection::new(Arc::new(config), ServerName::from(address.ip())).unwrap();
     connection.complete_io(&mut TcpStream::connect(address).unwrap()).ok()?;

@@ -46,8 +46,8 @@ impl Vectors {
         let shape = header.split("'shape': (").nth(1).and_then(|rest| rest.split(')').next()).ok_or_else(malformed)?;
         let shape = shape.split(',').map(|part| part.trim().parse()).collect::<Result<Vec<usize>, _>>()?;
         let [rows, dim] = shape.as_slice() else { return Err(malformed().into()) };
-        let cells = bytes[10 + header_len..].chunks_exact(4);
-        let values: Vec<f32> = cells.map(|cell| f32::from_le_bytes([cell[0], cell[1], cell[2], cell[3]])).collect();
+        let cells = bytes[10 + header_len..].as_chunks().0.iter().copied();
+        let values: Vec<f32> = cells.map(f32::from_le_bytes).collect();
         let is_f32 = header.contains("'<f4'") && header.contains("'fortran_order': False");
         if !is_f32 || *dim == 0 || values.len() != rows * dim {
             return Err(malformed().into());

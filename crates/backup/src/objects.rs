@@ -184,8 +184,7 @@ pub(crate) mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move { axum::serve(listener, answers).await });
-        // Services install it when they are opened.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quiver_tls::install_provider();
         S3Settings {
             bucket: "archive".to_owned(),
             region: Some("here".to_owned()),

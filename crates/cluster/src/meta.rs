@@ -196,7 +196,7 @@ impl StateMachine for Meta {
             if let Some(bytes) = entry.command {
                 let outcome = state.apply_encoded(entry.index, bytes)?;
                 // Cannot fail: a vector grows as needed, and every value of these types is serialisable.
-                replies.push(postcard::to_stdvec(&outcome).unwrap_or_default());
+                replies.push(postcard::to_vec(&outcome).unwrap_or_default());
             }
         }
         let mut unstored = self.unstored.lock();
@@ -248,7 +248,7 @@ fn damaged(what: &'static str, found: String) -> StorageError {
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, StorageError> {
     // Fails only if format 1 lacks a setting.
-    postcard::to_extend(value, vec![FORMAT_1]).or_else(|_| as_json(FORMAT_2, value))
+    postcard::serialize_with_flavor(value, vec![FORMAT_1]).or_else(|_| as_json(FORMAT_2, value))
 }
 
 fn as_json(format: u8, value: &impl Serialize) -> Result<Vec<u8>, StorageError> {
@@ -261,7 +261,7 @@ fn as_json(format: u8, value: &impl Serialize) -> Result<Vec<u8>, StorageError> 
 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, StorageError> {
     let decoded = match bytes.split_first() {
-        Some((&FORMAT_1, rest)) => postcard::from_bytes(rest).map_err(|error| error.to_string()),
+        Some((&FORMAT_1, rest)) => postcard::from_bytes(rest).map_err(|error| format!("{error:?}")),
         Some((&(FORMAT_2..=FORMAT_6), rest)) => {
             let mut json = serde_json::Deserializer::from_slice(rest);
             // Metadata may nest as deeply as any JSON, and here it is nested itself.

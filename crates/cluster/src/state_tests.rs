@@ -423,7 +423,7 @@ proptest! {
     #[test]
     fn every_sequence_keeps_the_invariants_and_round_trips(commands in prop::collection::vec(any_command(), 0..40)) {
         let (state, _) = run(commands);
-        let bytes = postcard::to_stdvec(&state).unwrap();
+        let bytes = postcard::to_vec(&state).unwrap();
         prop_assert_eq!(&postcard::from_bytes::<MetaState>(&bytes).unwrap(), &state);
         let text = serde_json::to_string(&state).unwrap();
         prop_assert_eq!(serde_json::from_str::<MetaState>(&text).unwrap(), state);

@@ -77,8 +77,7 @@ impl Client {
     }
 
     fn build(flags: &Connection, http: blocking::ClientBuilder) -> Result<Client, Failure> {
-        // Fails if a provider is installed already, which is fine.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quiver_tls::install_provider();
         let scheme = if flags.url.contains("://") { "" } else { "http://" };
         let url = format!("{scheme}{}", flags.url.trim_end_matches('/'));
         let unusable = |why: String| Failure::Unreachable { url: url.clone(), why };

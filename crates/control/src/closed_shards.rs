@@ -59,7 +59,7 @@ struct Stored {
 impl Stored {
     fn encode(&self) -> Vec<u8> {
         // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-        postcard::to_extend(self, vec![FORMAT]).unwrap_or_default()
+        postcard::serialize_with_flavor(self, vec![FORMAT]).unwrap_or_default()
     }
 
     /// `None`: another version has written it, and the shard has to be opened.

@@ -189,12 +189,12 @@ impl MembersReport {
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
     // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-    postcard::to_extend(value, vec![FORMAT]).unwrap_or_default()
+    postcard::serialize_with_flavor(value, vec![FORMAT]).unwrap_or_default()
 }
 
 pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match bytes.split_first() {
-        Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|error| error.to_string()),
+        Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|error| format!("{error:?}")),
         _ => Err("the message has another format version".to_owned()),
     }
 }

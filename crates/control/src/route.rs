@@ -130,7 +130,7 @@ impl RemoteShard {
         self.at_least.fetch_max(index, Ordering::AcqRel);
         // Concurrent reads of one request may each pass a barrier. All of them see the lowest index.
         let lowest = |known| (known == 0 || index < known).then_some(index);
-        let _ = self.barrier_index.fetch_update(Ordering::AcqRel, Ordering::Acquire, lowest);
+        let _ = self.barrier_index.try_update(Ordering::AcqRel, Ordering::Acquire, lowest);
         self.needs_barrier.store(false, Ordering::Release);
     }
 

@@ -251,7 +251,7 @@ impl RunningShard {
         let unsaved = self.unsaved.load(Ordering::Acquire);
         self.shard().checkpoint()?;
         // A concurrent checkpoint may have subtracted the same work.
-        let _ = self.unsaved.fetch_update(Ordering::AcqRel, Ordering::Acquire, |now| Some(now.saturating_sub(unsaved)));
+        let _ = self.unsaved.try_update(Ordering::AcqRel, Ordering::Acquire, |now| Some(now.saturating_sub(unsaved)));
         Ok(())
     }
 

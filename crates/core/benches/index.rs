@@ -314,8 +314,7 @@ fn read_npy(path: &str) -> Outcome<(Vec<f32>, usize)> {
     let shape = header.split("'shape': (").nth(1).and_then(|rest| rest.split(')').next()).ok_or_else(malformed)?;
     let shape = shape.split(',').map(|part| part.trim().parse()).collect::<Result<Vec<usize>, _>>()?;
     let [rows, dim] = shape.as_slice() else { return Err(malformed().into()) };
-    let cells =
-        bytes[10 + header_len..].chunks_exact(4).map(|cell| f32::from_le_bytes([cell[0], cell[1], cell[2], cell[3]]));
+    let cells = bytes[10 + header_len..].as_chunks().0.iter().copied().map(f32::from_le_bytes);
     let values: Vec<f32> = cells.collect();
     if !header.contains("'<f4'") || header.contains("'fortran_order': True") || *dim == 0 || values.len() != rows * dim
     {

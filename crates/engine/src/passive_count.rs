@@ -28,8 +28,8 @@ impl ShardRead for PassiveCount {
         self.0.part(shard, stop)
     }
 
-    fn encode(reads: &[Arc<PassiveCount>]) -> postcard::Result<Vec<u8>> {
-        postcard::to_stdvec(&(reads, MARKER))
+    fn encode(reads: &[Arc<PassiveCount>]) -> Vec<u8> {
+        postcard::to_vec(&(reads, MARKER)).unwrap_or_default()
     }
 
     fn without_expired(&self, unexpired: &Filter) -> Option<PassiveCount> {
@@ -56,8 +56,8 @@ mod tests {
 
     #[test]
     fn the_count_of_a_client_is_not_passive() {
-        let of_client = Count::encode(&[Arc::new(Count { filter: None })]).unwrap();
-        let passive = PassiveCount::encode(&[Arc::new(PassiveCount(Count { filter: None }))]).unwrap();
+        let of_client = Count::encode(&[Arc::new(Count { filter: None })]);
+        let passive = PassiveCount::encode(&[Arc::new(PassiveCount(Count { filter: None }))]);
         assert_eq!([of_client, passive].map(|body| is_passive_count(ReadKind::Count, &body)), [false, true]);
     }
 }

@@ -1,14 +1,18 @@
 //! Lets the decoding of a message from another node end as soon as its request holds too much memory.
 
+use std::convert::Infallible;
+
 use postcard::de_flavors::{Flavor, Slice};
-use postcard::{Deserializer, Error, Result};
+use postcard::{Deserializer, DeserializerError, UnexpectedEnd};
 use serde::Deserialize;
+
+pub(crate) type DecodeError = DeserializerError<UnexpectedEnd, Infallible>;
 
 /// A message of up to this size is decoded without polls, which is faster.
 const SHORT_BYTES: usize = 64 << 10;
 
 /// Like [`postcard::take_from_bytes`]. If the request is refused, the reason is in its account.
-pub(crate) fn take_polled<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8])> {
+pub(crate) fn take_polled<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8]), DecodeError> {
     if bytes.len() <= SHORT_BYTES {
         return postcard::take_from_bytes(bytes);
     }
@@ -21,11 +25,12 @@ struct Polled<'de>(Slice<'de>);
 
 impl<'de> Flavor<'de> for Polled<'de> {
     type Remainder = &'de [u8];
-    type Source = &'de [u8];
+    type PopError = UnexpectedEnd;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn pop(&mut self) -> Result<u8> {
-        quiver_meter::poll().map_err(|_| Error::SerdeDeCustom)?;
+    fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
+        quiver_meter::poll().map_err(|_| UnexpectedEnd)?;
         self.0.pop()
     }
 
@@ -35,11 +40,11 @@ impl<'de> Flavor<'de> for Polled<'de> {
     }
 
     #[inline]
-    fn try_take_n(&mut self, count: usize) -> Result<&'de [u8]> {
+    fn try_take_n(&mut self, count: usize) -> Result<&'de [u8], UnexpectedEnd> {
         self.0.try_take_n(count)
     }
 
-    fn finalize(self) -> Result<&'de [u8]> {
+    fn finalize(self) -> Result<&'de [u8], Infallible> {
         self.0.finalize()
     }
 }

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::error_conversions::{from_group, from_read};
 use crate::explain::{PartPlan, STAGES_MAX};
 use crate::fan_out::{MadePart, ShardRead, make_part};
+use crate::polled::{DecodeError, take_polled};
 use crate::pool::{Admission, Lane};
 use crate::{Engine, Error, ReadOptions, with_deadline};
 
@@ -87,7 +88,7 @@ pub struct EncodedReads<A> {
 
 impl<A: ShardRead> EncodedReads<A> {
     pub fn new(reads: &[Arc<A>]) -> EncodedReads<A> {
-        EncodedReads { reads: reads.to_vec(), body: A::encode(reads).unwrap_or_default() }
+        EncodedReads { reads: reads.to_vec(), body: A::encode(reads) }
     }
 
     /// As [`EncodedReads::new`]. `last`: those of the shard before. Often they are the same, and have lists of very many ids.
@@ -145,7 +146,7 @@ impl Engine {
     ) -> Result<(NodeId, Vec<MadePart<A>>), Error> {
         let mut made: Vec<MadePart<A>> = Vec::new();
         let mut accept = |parts: &[u8]| -> Result<(), String> {
-            made = decode_parts(parts).map_err(|error| error.to_string())?;
+            made = decode_parts(parts).map_err(|error| format!("{error:?}"))?;
             match made.len() == asked.reads.len() {
                 true => Ok(()),
                 false => Err("a response is incomplete".to_owned()),
@@ -262,9 +263,8 @@ impl Engine {
     ) -> Result<Vec<u8>, Error> {
         let (shard, admission) =
             (replica.shard(), Admission::EACH_TIME.in_lane(Lane::of_collection(replica.collection_id())));
-        let unreadable = |error: postcard::Error| Error::Unavailable {
-            why: format!("unreadable request from another node: {error}"),
-        };
+        let unreadable =
+            |error: DecodeError| Error::Unavailable { why: format!("unreadable request from another node: {error:?}") };
         let reads = A::decode(body);
         quiver_meter::check()?;
         let reads: Vec<Arc<A>> = reads.map_err(unreadable)?.into_iter().map(Arc::new).collect();
@@ -294,15 +294,17 @@ impl Engine {
 /// With the plans of the first parts: the caller keeps no more. What their steps expected comes last, where versions that do not
 /// know it ignore it.
 fn encode_parts<P: Serialize>(parts: &[P], plans: &[Option<Arc<PartPlan>>]) -> Vec<u8> {
-    let mut bytes = postcard::to_stdvec(parts).unwrap_or_default();
+    let mut bytes = postcard::to_vec(parts).unwrap_or_default();
     bytes.push(PLANS_FORMAT);
     let told: Vec<&PartPlan> = plans.iter().take(STAGES_MAX).map_while(Option::as_deref).collect();
     let expected: Vec<ExpectedDistances> = told.iter().map(|how| how.plan.cost.steps.expected).collect();
-    postcard::to_extend(&(told, expected), bytes).unwrap_or_default()
+    postcard::serialize_with_flavor(&(told, expected), bytes).unwrap_or_default()
 }
 
-fn decode_parts<P: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<Vec<(P, Option<Arc<PartPlan>>)>> {
-    let (parts, rest): (Vec<P>, &[u8]) = crate::polled::take_polled(bytes)?;
+type WithPlan<P> = (P, Option<Arc<PartPlan>>);
+
+fn decode_parts<P: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<WithPlan<P>>, DecodeError> {
+    let (parts, rest): (Vec<P>, &[u8]) = take_polled(bytes)?;
     let (mut plans, rest): (Vec<PartPlan>, &[u8]) = match rest.split_first() {
         Some((&PLANS_FORMAT, plans)) => postcard::take_from_bytes(plans).unwrap_or_default(),
         _ => Default::default(),
@@ -404,7 +406,7 @@ mod tests {
         let long = vec![plan; STAGES_MAX + 1];
         let told = decode_parts::<u64>(&encode_parts(&vec![3_u64; long.len()], &long)).unwrap();
         assert_eq!((told.len(), told.iter().filter(|(_, how)| how.is_some()).count()), (STAGES_MAX + 1, STAGES_MAX));
-        let of_first_version = postcard::to_stdvec(&parts).unwrap();
+        let of_first_version = postcard::to_vec(&parts).unwrap();
         assert_eq!(decode_parts::<u64>(&of_first_version).unwrap(), [(3, None), (4, None)]);
         let of_a_later_one = [&of_first_version[..], &[PLANS_FORMAT + 1, 0xFF]].concat();
         assert_eq!(decode_parts::<u64>(&of_a_later_one).unwrap(), [(3, None), (4, None)]);

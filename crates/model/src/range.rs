@@ -129,12 +129,12 @@ mod tests {
     proptest! {
         #[test]
         fn a_range_survives_the_log(range in any_range(any_number())) {
-            prop_assert_eq!(read(&postcard::to_stdvec(&Predicate::Range(range)).unwrap()), range);
+            prop_assert_eq!(read(&postcard::to_vec(&Predicate::Range(range)).unwrap()), range);
         }
 
         #[test]
         fn an_entry_of_the_first_version_keeps_its_meaning(range in any_range(any_float()), value in any_number()) {
-            let bytes = postcard::to_stdvec(&OldPredicate::Range(range)).unwrap();
+            let bytes = postcard::to_vec(&OldPredicate::Range(range)).unwrap();
             prop_assert_eq!(read(&bytes).contains(&value), range.contains(&value.as_f64()), "{:?}", read(&bytes));
         }
 
@@ -142,7 +142,7 @@ mod tests {
         fn bounds_below_two_to_the_53_are_encoded_as_in_the_first_version(bound in -(1_i64 << 53) + 1..1 << 53) {
             let old = OldPredicate::Range(Range { lt: Some(bound as f64), lte: None, gt: Some(0.5), gte: None });
             let new = Predicate::Range(Range { lt: Some(bound.into()), lte: None, gt: Some(0.5.into()), gte: None });
-            prop_assert_eq!(postcard::to_stdvec(&new).unwrap(), postcard::to_stdvec(&old).unwrap());
+            prop_assert_eq!(postcard::to_vec(&new).unwrap(), postcard::to_vec(&old).unwrap());
         }
     }
 }

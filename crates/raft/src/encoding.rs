@@ -172,7 +172,7 @@ impl EncodedEntry {
             EntryPayload::Normal(Command { id: None, bytes }) => (ENTRY_COMMAND, None, bytes.clone()),
             EntryPayload::Normal(Command { id: Some(id), bytes }) => (ENTRY_OPERATION, Some(*id), bytes.clone()),
             EntryPayload::Membership(membership) => {
-                (ENTRY_MEMBERSHIP, None, postcard::to_stdvec(membership).map_err(io::Error::other)?.into())
+                (ENTRY_MEMBERSHIP, None, postcard::to_vec(membership).map_err(io::Error::other)?.into())
             }
         };
         let mut header = Vec::with_capacity(1 + 8 + OPERATION_ID_BYTES);
@@ -230,7 +230,7 @@ pub(crate) fn encode_position(applied: Option<&LogId>, members: &StoredMembers) 
     if let Some(applied) = applied {
         out.extend_from_slice(&encode_log_id(applied));
     }
-    out.extend_from_slice(&postcard::to_stdvec(members).map_err(io::Error::other)?);
+    out.extend_from_slice(&postcard::to_vec(members).map_err(io::Error::other)?);
     Ok(Position(out))
 }
 

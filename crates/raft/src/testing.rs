@@ -179,7 +179,7 @@ impl StateMachine for TestMachine {
         let MachineState { position, commands } = self.live.lock().clone();
         let position = position.unwrap();
         self.export_count.fetch_add(1, Ordering::SeqCst);
-        std::fs::write(folder.join("state"), postcard::to_stdvec(&(&position.0, commands)).unwrap()).unwrap();
+        std::fs::write(folder.join("state"), postcard::to_vec(&(&position.0, commands)).unwrap()).unwrap();
         match self.cannot_export.load(Ordering::SeqCst) {
             true => Err(StorageError::OutOfDisk { path: folder.to_owned() }),
             false => Ok(position),

@@ -622,7 +622,7 @@ async fn a_newer_snapshot_may_arrive_while_another_is_being_installed() {
     let install = |upto: LogId| {
         let (node, files) = (Arc::clone(&node), node.receiving_folder(SHARD, 0).unwrap());
         let position = encode_position(Some(&upto), &Default::default()).unwrap();
-        let state = postcard::to_stdvec(&(&position.0, Vec::<(u64, Vec<u8>)>::new())).unwrap();
+        let state = postcard::to_vec(&(&position.0, Vec::<(u64, Vec<u8>)>::new())).unwrap();
         std::fs::write(files.path().join("state"), state).unwrap();
         let head =
             wire::encode_snapshot_head(&Vote::new_committed(Term(2), 9), &position, &Default::default()).unwrap();

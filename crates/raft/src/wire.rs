@@ -128,7 +128,7 @@ fn malformed(what: &'static str) -> io::Error {
 
 /// Encodes a small message.
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_extend(value, vec![FORMAT]).map_err(io::Error::other)
+    postcard::serialize_with_flavor(value, vec![FORMAT]).map_err(io::Error::other)
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
@@ -220,7 +220,7 @@ fn take_log_id(rest: &mut &[u8]) -> io::Result<Option<LogId>> {
 
 /// The header of a snapshot: the leader's vote, the position of the files, and the leader's history, which earlier versions ignore.
 pub(crate) fn encode_snapshot_head(vote: &Vote, position: &Position, history: &History) -> io::Result<Vec<u8>> {
-    postcard::to_extend(history, [&[FORMAT], encoding::encode_vote(vote).as_slice(), &position.0].concat())
+    postcard::serialize_with_flavor(history, [&[FORMAT], encoding::encode_vote(vote).as_slice(), &position.0].concat())
         .map_err(io::Error::other)
 }
 

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::StoredPoint;
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
-use crate::point_decoding::{skip_points, take, take_points};
+use crate::point_decoding::{describe, skip_points, take, take_points};
 use crate::resharding::{CopyBatch, CopyCommand, Refused};
 
 /// A change of points, in the newest format.
@@ -91,7 +91,7 @@ impl<'a> Upsert<'a> {
             let points = take_points(&mut bytes, |id, vectors, payload| LazyPoint { id, vectors, payload })?;
             Ok(Upsert { points, mode: take(&mut bytes)?, update_filter: take(&mut bytes)? })
         };
-        command.strip_prefix(UPSERT_PREFIX).map(decode).transpose().map_err(|error: postcard::Error| error.to_string())
+        command.strip_prefix(UPSERT_PREFIX).map(decode).transpose().map_err(describe)
     }
 
     pub(crate) fn from_stored(points: Vec<StoredPoint>) -> Upsert<'a> {
@@ -132,7 +132,7 @@ impl Outcome {
     /// The outcome as a reply of the state machine.
     pub fn encode(&self) -> Vec<u8> {
         // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-        postcard::to_stdvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Decodes a reply; `None` if it is not an outcome.
@@ -144,7 +144,7 @@ impl Outcome {
 /// A change of points under a guard.
 pub fn guarded(guard: &Guard, command: &[u8]) -> Vec<u8> {
     // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-    let mut guarded = postcard::to_extend(guard, vec![GUARDED_FORMAT]).unwrap_or_default();
+    let mut guarded = postcard::serialize_with_flavor(guard, vec![GUARDED_FORMAT]).unwrap_or_default();
     guarded.extend_from_slice(command);
     guarded
 }
@@ -152,7 +152,7 @@ pub fn guarded(guard: &Guard, command: &[u8]) -> Vec<u8> {
 /// The guard of a command, if it has one, and the command without it.
 pub(crate) fn split_guard(command: &[u8]) -> Result<(Option<Guard>, &[u8]), String> {
     let Some(guarded) = command.strip_prefix(&[GUARDED_FORMAT]) else { return Ok((None, command)) };
-    postcard::take_from_bytes(guarded).map(|(guard, rest)| (Some(guard), rest)).map_err(|error| error.to_string())
+    postcard::take_from_bytes(guarded).map(|(guard, rest)| (Some(guard), rest)).map_err(describe)
 }
 
 fn unguarded(command: &[u8]) -> &[u8] {
@@ -269,7 +269,7 @@ pub fn command_has_text_ids(command: &[u8]) -> bool {
 /// Encodes a change of points without text indexes.
 pub fn encode_command(op: &PointOp) -> Vec<u8> {
     // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-    postcard::to_extend(op, vec![COMMAND_FORMAT]).unwrap_or_default()
+    postcard::serialize_with_flavor(op, vec![COMMAND_FORMAT]).unwrap_or_default()
 }
 
 /// Encodes a change of points in a collection with these text indexes.
@@ -289,7 +289,7 @@ pub fn encode_command_with_texts(op: &PointOp, texts: &TextIndexes) -> Vec<u8> {
         translate_for_log(filter, texts);
     }
     // As above: cannot fail.
-    postcard::to_extend(&(texts, op), vec![TEXTS_FORMAT]).unwrap_or_default()
+    postcard::serialize_with_flavor(&(texts, op), vec![TEXTS_FORMAT]).unwrap_or_default()
 }
 
 /// Rewrites the filter of a request, so that it selects the same points in a log entry with these text indexes.
@@ -303,19 +303,19 @@ pub fn translate_for_log(filter: &mut Filter, texts: &TextIndexes) {
 /// Encodes how many vectors of each name have been dropped.
 pub fn encode_dropped(dropped: &BTreeMap<VectorName, Incarnation>) -> Vec<u8> {
     // As above: cannot fail.
-    postcard::to_extend(dropped, vec![DROPPED_FORMAT]).unwrap_or_default()
+    postcard::serialize_with_flavor(dropped, vec![DROPPED_FORMAT]).unwrap_or_default()
 }
 
 /// Encodes a resharding command.
 pub fn encode_copy_command(command: &CopyCommand) -> Vec<u8> {
     // As above: cannot fail.
-    postcard::to_extend(command, vec![RESHARDING_FORMAT]).unwrap_or_default()
+    postcard::serialize_with_flavor(command, vec![RESHARDING_FORMAT]).unwrap_or_default()
 }
 
 /// Encodes points that the copier with this token has read from `source`.
 pub fn encode_copy_batch(source: ShardId, token: u64, copy_batch: &CopyBatch) -> Vec<u8> {
     // As above: cannot fail.
-    postcard::to_extend(&(source, token, copy_batch), vec![COPY_BATCH_FORMAT]).unwrap_or_default()
+    postcard::serialize_with_flavor(&(source, token, copy_batch), vec![COPY_BATCH_FORMAT]).unwrap_or_default()
 }
 
 /// Converts a change of points that the fenced shard of the range `from` refused into commands for the shards that
@@ -357,18 +357,16 @@ pub fn rerouted(
 pub(crate) fn decode(bytes: &[u8]) -> Result<Command, String> {
     match bytes.split_first() {
         Some((&COMMAND_FORMAT, rest)) => {
-            postcard::from_bytes(rest).map(|op| Command::Points(op, Vec::new())).map_err(|e| e.to_string())
+            postcard::from_bytes(rest).map(|op| Command::Points(op, Vec::new())).map_err(describe)
         }
         Some((&TEXTS_FORMAT, rest)) => {
-            postcard::from_bytes(rest).map(|(texts, op)| Command::Points(op, texts)).map_err(|e| e.to_string())
+            postcard::from_bytes(rest).map(|(texts, op)| Command::Points(op, texts)).map_err(describe)
         }
-        Some((&DROPPED_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Dropped).map_err(|e| e.to_string()),
-        Some((&RESHARDING_FORMAT, rest)) => {
-            postcard::from_bytes(rest).map(Command::Resharding).map_err(|e| e.to_string())
-        }
+        Some((&DROPPED_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Dropped).map_err(describe),
+        Some((&RESHARDING_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Resharding).map_err(describe),
         Some((&COPY_BATCH_FORMAT, rest)) => postcard::from_bytes(rest)
             .map(|(source, token, copy_batch)| Command::CopyBatch(source, token, copy_batch))
-            .map_err(|e| e.to_string()),
+            .map_err(describe),
         Some((format, _)) => Err(format!("command format {format} is unknown")),
         None => Err("an empty command".to_owned()),
     }
@@ -398,7 +396,7 @@ pub fn decode_stored_upsert(bytes: &[u8]) -> Option<Vec<StoredPoint>> {
 /// Encodes what [`encode_command`] encodes for a [`PointOp::Upsert`].
 pub fn encode_stored_upsert(points: &[StoredPoint], mode: UpsertMode, update_filter: Option<&Filter>) -> Vec<u8> {
     // Writing to a growing vector cannot fail.
-    postcard::to_extend(&(points, mode, update_filter), UPSERT_PREFIX.to_vec()).unwrap_or_default()
+    postcard::serialize_with_flavor(&(points, mode, update_filter), UPSERT_PREFIX.to_vec()).unwrap_or_default()
 }
 
 /// Like [`decode_plain_upsert`], but the payloads are only validated, and no JSON values are built for them.

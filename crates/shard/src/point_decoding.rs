@@ -1,11 +1,20 @@
 //! Decodes the points of an upsert exactly as `postcard` would, but copies a dense vector at once instead of number by number.
 
-use postcard::Error;
+use std::convert::Infallible;
+
+use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use quiver_model::{NamedVectors, PointId, Vector};
 use serde::Deserialize;
 
+pub(crate) type Error = DeserializerError<UnexpectedEnd, Infallible>;
+
 /// This is the variant number of [`Vector::Dense`].
 const DENSE: u8 = 0;
+
+/// Describes an error. Its `Display` form omits the cause.
+pub(crate) fn describe(error: Error) -> String {
+    format!("{error:?}")
+}
 
 /// Decodes a value from the start of `bytes`, and advances them.
 pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T, Error> {
@@ -54,7 +63,7 @@ fn take_vector(bytes: &mut &[u8]) -> Result<Vector, Error> {
 fn take_dense<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, Error> {
     let Some(mut rest) = bytes.strip_prefix(&[DENSE]) else { return Ok(None) };
     let len = take::<usize>(&mut rest)?.saturating_mul(size_of::<f32>());
-    let (numbers, rest) = rest.split_at_checked(len).ok_or(Error::DeserializeUnexpectedEnd)?;
+    let (numbers, rest) = rest.split_at_checked(len).ok_or(DecodeError::Pop(UnexpectedEnd))?;
     *bytes = rest;
     Ok(Some(numbers))
 }
@@ -74,7 +83,7 @@ mod tests {
         ];
         let vectors: NamedVectors = vectors.into_iter().map(|(name, vector)| (name.to_owned(), vector)).collect();
         let point = |id| Point { id: PointId::Num(id), vectors: vectors.clone(), payload: Payload::default() };
-        let valid = postcard::to_stdvec(&vec![point(1), point(500)]).unwrap();
+        let valid = postcard::to_vec(&vec![point(1), point(500)]).unwrap();
         let mut rest = valid.as_slice();
         assert_eq!((skip_points(&mut rest), rest.len()), (Ok(()), 0));
         let check = |bytes: &[u8]| {

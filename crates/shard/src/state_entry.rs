@@ -26,7 +26,7 @@ pub(crate) trait StateEntry: Default + Serialize + DeserializeOwned {
         };
         match bytes.split_first() {
             Some((format, rest)) if *format == Self::FORMAT => {
-                postcard::from_bytes(rest).map_err(|error| damaged(error.to_string()))
+                postcard::from_bytes(rest).map_err(|error| damaged(format!("{error:?}")))
             }
             Some((format, _)) if *format > Self::FORMAT => Err(StorageError::FormatVersion {
                 path: PathBuf::from("kvdb"),
@@ -41,6 +41,6 @@ pub(crate) trait StateEntry: Default + Serialize + DeserializeOwned {
     /// Adds it to `batch`.
     fn put(&self, batch: &mut ShardBatch) {
         // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-        batch.put_entry(Self::NAME, &postcard::to_extend(self, vec![Self::FORMAT]).unwrap_or_default());
+        batch.put_entry(Self::NAME, &postcard::serialize_with_flavor(self, vec![Self::FORMAT]).unwrap_or_default());
     }
 }

@@ -18,6 +18,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use crate::connections::{Acceptor, Connector, server_name};
 use crate::expiry::Expiry;
 use crate::followed::{Followed, LOOK_INTERVAL};
+use crate::provider::{client_builder, provider, with_versions};
 
 /// The settings `tls`: files in PEM format.
 #[derive(Clone, Debug)]
@@ -152,19 +153,16 @@ impl Identity {
     fn new(settings: &TlsSettings, contents: &Contents) -> Result<Identity, TlsError> {
         let of_cert = |why: &dyn Display| TlsError::of_file("tls.cert", &settings.cert, why);
         let of_key = |why: &dyn Display| TlsError::of_file("tls.key", &settings.key, why);
-        let provider = rustls::crypto::ring::default_provider();
         let chain = certificates(&contents.cert).map_err(|why| of_cert(&why))?;
         let key = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|error| match error {
             pem::Error::NoItemsFound => of_key(&"it has no private key in PEM format, or one with a password"),
             error => of_key(&error),
         })?;
-        let own = CertifiedKey::from_der(chain, key, &provider).map_err(|error| match &error {
+        let own = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match &error {
             rustls::Error::InvalidCertificate(_) => of_cert(&error),
             rustls::Error::InconsistentKeys(_) => of_key(&"it does not belong to the certificate in `tls.cert`"),
             _ => of_key(&error),
         })?;
-        // What follows uses the installed provider. Fails if there is one already, which is fine.
-        let _ = provider.install_default();
         let mut authorities = RootCertStore::empty();
         if let (Some(path), Some(pem)) = (&settings.ca_cert, &contents.ca_cert) {
             let of_file = |why: &dyn Display| TlsError::of_file("tls.ca_cert", path, why);
@@ -184,29 +182,31 @@ impl Identity {
     fn check_as_node(&self, host: &str) -> Result<(), Box<dyn Error>> {
         let (own, chain) = self.own.cert.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let now = UnixTime::now();
-        let server = WebPkiServerVerifier::builder(Arc::clone(&self.authorities)).build()?;
+        let server = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.authorities), provider()).build()?;
         server.verify_server_cert(own, chain, &server_name(host)?, &[], now)?;
-        let client = WebPkiClientVerifier::builder(Arc::clone(&self.authorities)).build()?;
+        let client = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.authorities), provider()).build()?;
         client.verify_client_cert(own, chain, now)?;
         Ok(())
     }
 
     fn server_config(&self, protocols: &[&str], verifies_clients: bool) -> Result<ServerConfig, TlsError> {
         let clients = match verifies_clients {
-            true => WebPkiClientVerifier::builder(Arc::clone(&self.authorities))
+            true => WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.authorities), provider())
                 .build()
                 .map_err(|error| TlsError { setting: "tls.ca_cert", why: error.to_string() })?,
             false => WebPkiClientVerifier::no_client_auth(),
         };
         let own = Arc::new(SingleCertAndKey::from(Arc::clone(&self.own)));
-        let mut config = ServerConfig::builder().with_client_cert_verifier(clients).with_cert_resolver(own);
+        let mut config = with_versions(ServerConfig::builder_with_provider(provider()))
+            .with_client_cert_verifier(clients)
+            .with_cert_resolver(own);
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
         Ok(config)
     }
 
     fn client_config(&self) -> ClientConfig {
         let own = Arc::new(SingleCertAndKey::from(Arc::clone(&self.own)));
-        let builder = ClientConfig::builder().with_root_certificates(Arc::clone(&self.authorities));
+        let builder = client_builder().with_root_certificates(Arc::clone(&self.authorities));
         let mut config = builder.with_client_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec()];
         config

@@ -8,8 +8,7 @@ use reqwest::{Certificate, Client, ClientBuilder};
 
 /// Begins a client that trusts the system's authorities, and those in the PEM file `ca_cert`, which is read now.
 pub async fn http_client(ca_cert: Option<&Path>) -> Result<ClientBuilder, String> {
-    // Building the client needs an installed provider. Fails if there is one already, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    crate::install_provider();
     let Some(path) = ca_cert else { return Ok(Client::builder()) };
     let unusable = |why: &dyn Display| format!("cannot use {}: {why}", path.display());
     let pem = tokio::fs::read(path).await.map_err(|error| unusable(&error))?;

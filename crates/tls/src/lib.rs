@@ -15,6 +15,7 @@ mod certificates;
 mod clients;
 mod connections;
 mod incoming;
+mod provider;
 #[cfg(test)]
 mod tests;
 #[cfg(any(test, feature = "testing"))]
@@ -25,3 +26,4 @@ pub use clients::{http_client, is_http, root_cause, scheme_of, with_causes};
 pub use connections::{Accepted, Acceptor, Connector, TcpOrTls, is_not_encrypted, is_wrong_certificate};
 pub use followed::{Followed, LOOK_INTERVAL};
 pub use incoming::Incoming;
+pub use provider::{client_builder, install_provider};

@@ -120,7 +120,7 @@ impl Middleware {
         let (of_body, idle_max) = (Arc::clone(&memory), self.state.idle_max);
         let request = request.map(|body| Body::new(LimitedBody::new(body, of_body, idle_max)));
         // Anyone may call a health check, and must not be able to fill the node's list of warnings with it.
-        let checked = Some(method).filter(|_| need != Need::Nothing);
+        let checked = (need != Need::Nothing).then_some(method);
         let unknown_fields = unknown_fields::Check::new(checked, self.state.refuses_unknown_fields);
         let check = Arc::new(RequestCheck { memory, unknown_fields });
         let call = inspected(Arc::clone(&check) as _, tower::Service::call(&mut self.routes, request));

@@ -151,7 +151,7 @@ impl Scrub {
     }
 
     fn store(&self, progress: Progress) -> Result<(), Error> {
-        let bytes = postcard::to_stdvec(&progress).unwrap_or_default();
+        let bytes = postcard::to_vec(&progress).unwrap_or_default();
         Ok(self.scrubber.control.storage().set_scrub_progress(&bytes)?)
     }
 
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_does_not_end_the_scrubbing() {
-        let stored = postcard::to_stdvec(&Progress { since: 1_000, shard: Some(ShardId(3)) }).unwrap();
+        let stored = postcard::to_vec(&Progress { since: 1_000, shard: Some(ShardId(3)) }).unwrap();
         assert!(Progress::from_stored(&stored, 1_000).is_some_and(|progress| progress.shard == Some(ShardId(3))));
         assert!(Progress::from_stored(&stored, 999).is_none());
     }

@@ -393,7 +393,7 @@ impl<W: Write> Writer<W> {
     }
 
     fn graph(&mut self, part: &GraphPart) -> Result<(), SnapshotError> {
-        let content = postcard::to_extend(part, Vec::new()).map_err(io::Error::other)?;
+        let content = postcard::to_vec(part).map_err(io::Error::other)?;
         Ok(write_block(&mut self.out, KIND_GRAPH, &[&content])?)
     }
 

@@ -134,7 +134,7 @@ impl Digests {
         if let Some((_, digest)) = self.0.range_mut(..=&point.id).next_back() {
             point.vectors.values_mut().for_each(make_zeros_positive);
             // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-            digest.update(postcard::to_stdvec(&point).unwrap_or_default());
+            digest.update(postcard::to_vec(&point).unwrap_or_default());
         }
     }
 

@@ -169,7 +169,7 @@ impl Sealer {
 }
 
 fn encoded(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(value).map_err(io::Error::other)
+    postcard::to_vec(value).map_err(io::Error::other)
 }
 
 /// Passes the blocks of a sealed shard to `loader`, each after it has been authenticated.

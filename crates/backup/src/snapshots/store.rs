@@ -205,8 +205,7 @@ impl SnapshotStore {
         node_id: u64,
     ) -> io::Result<SnapshotStore> {
         let work = WorkDirectory::open(&root.join(WORK_FOLDER), node_id)?;
-        // The HTTP clients need a TLS provider to be installed. A second installation fails and changes nothing.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quiver_tls::install_provider();
         let (place, bucket) = match place {
             SnapshotPlace::Local => (Place::Directory(root.clone()), None),
             SnapshotPlace::S3(settings) => {

@@ -54,8 +54,7 @@ impl Client {
 
 /// A client that sends the API key with every request. reqwest is built without a crypto provider, so this installs one.
 pub(crate) fn http(target: &Target) -> Result<reqwest::Client, CallError> {
-    // Fails if a provider is installed already, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quiver_tls::install_provider();
     let mut headers = HeaderMap::new();
     if let Some(key) = &target.api_key {
         let mut key = HeaderValue::from_str(key).map_err(|_| CallError::Key)?;

@@ -82,7 +82,7 @@ impl Draft {
     /// The text for BM25, with the name of the file and the title of the document.
     pub(super) fn searchable(&self, file: &File) -> String {
         // A row with its own ID keeps its vectors when it moves to another file.
-        let path = Some(file.source.key.as_path()).filter(|_| !self.has_own_id);
+        let path = (!self.has_own_id).then_some(file.source.key.as_path());
         searchable(path, &self.payload, &self.passage.heading, &self.passage.text)
     }
 

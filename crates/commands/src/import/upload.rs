@@ -246,7 +246,7 @@ impl<'a> Upload<'a> {
         let Some(digest) = digest else { return false };
         let marks = costly::marks(&self.earlier, &self.listing.files[file].source.key_text());
         self.was_costly = marks.keys().any(Option::is_some);
-        let metadata = Some(fingerprint(&self.metadata).0).filter(|_| !self.metadata.is_empty());
+        let metadata = (!self.metadata.is_empty()).then(|| fingerprint(&self.metadata).0);
         let is_settled = |stamp: &Stamp| {
             stamp.lost_with.is_none() && stamp.left_by.is_none() && (metadata.is_none() || stamp.metadata == metadata)
         };
@@ -297,7 +297,7 @@ impl<'a> Upload<'a> {
 
     fn enqueue(&mut self, file: usize, mut draft: Draft) -> Result<(), Failure> {
         let (listed, place) = (&self.listing.files[file], draft.passage.place);
-        let sequence = Some(self.file_points).filter(|_| draft.has_text() && !draft.payload.contains_key(SEQUENCE));
+        let sequence = (draft.has_text() && !draft.payload.contains_key(SEQUENCE)).then_some(self.file_points);
         self.file_points += 1;
         let Some(collection) = &self.collection else {
             self.report.counts.written += 1;

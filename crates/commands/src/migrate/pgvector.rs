@@ -123,7 +123,7 @@ fn tls(ca_cert: Option<&Path>) -> Result<MakeRustlsConnect, Failure> {
     };
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(authorities);
-    Ok(MakeRustlsConnect::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
+    Ok(MakeRustlsConnect::new(quiver_tls::client_builder().with_root_certificates(roots).with_no_client_auth()))
 }
 
 fn failure(error: postgres::Error) -> Failure {

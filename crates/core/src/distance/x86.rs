@@ -47,10 +47,8 @@ fn distances_avx512<const METRIC: u8>(query: &[f32], rows: &[&[f32]], out: &mut 
 unsafe fn rows_avx512<const METRIC: u8>(query: &[f32], rows: &[&[f32]], out: &mut [f32]) {
     let whole = query.len() / 16 * 16;
     let rest = _cvtu32_mask16((1u32 << (query.len() - whole)) - 1);
-    let quads = rows.chunks_exact(4);
-    let singles = quads.remainder();
-    let mut outs = out.chunks_exact_mut(4);
-    for (quad, out) in quads.zip(&mut outs) {
+    let ((quads, singles), (quad_outs, single_outs)) = (rows.as_chunks::<4>(), out.as_chunks_mut::<4>());
+    for (quad, out) in quads.iter().zip(quad_outs) {
         let at = [quad[0].as_ptr(), quad[1].as_ptr(), quad[2].as_ptr(), quad[3].as_ptr()];
         let mut sums = [_mm512_setzero_ps(); 4];
         let mut i = 0;
@@ -79,7 +77,7 @@ unsafe fn rows_avx512<const METRIC: u8>(query: &[f32], rows: &[&[f32]], out: &mu
             *out = signed::<METRIC>(sum);
         }
     }
-    for (row, out) in singles.iter().zip(outs.into_remainder()) {
+    for (row, out) in singles.iter().zip(single_outs) {
         let mut sum = _mm512_setzero_ps();
         let mut i = 0;
         while i < whole {

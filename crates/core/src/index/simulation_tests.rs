@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use proptest::prelude::*;
+use proptest::prelude::{Just, ProptestConfig, Strategy, prop, prop_oneof};
 use proptest::test_runner::{RngSeed, TestRunner};
 use quiver_model::vector::normalize;
 use quiver_model::{Metric, MultiVector, PointId, Slot, Vector};
@@ -413,8 +413,7 @@ fn is_indexed(column: &Column, slot: Slot) -> bool {
     }
 }
 
-fn steps(size: u64) -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
-    use proptest::strategy::Strategy;
+fn steps(size: u64) -> impl Strategy<Value = Vec<Step>> {
     let range = move || (0..size, prop_oneof![1..4_u64, 1..size / 2]);
     let action = prop_oneof![
         4 => (range(), 0..TOPICS).prop_map(|((first, count), topic)| Action::Upsert { first, count, topic }),

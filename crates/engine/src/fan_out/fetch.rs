@@ -341,7 +341,7 @@ mod tests {
         let text: Record = postcard::from_bytes(sent).unwrap();
         assert!(matches!(text.payload, Some(ResultPayload::Text(_))));
         let parsed = Record { payload: Some(Payload::from_json(br#"{"a":1}"#).unwrap().into()), ..text.clone() };
-        assert_eq!([parsed, text].map(|record| postcard::to_stdvec(&record).unwrap()), [sent; 2]);
+        assert_eq!([parsed, text].map(|record| postcard::to_vec(&record).unwrap()), [sent; 2]);
     }
 
     /// Nodes of the first version know three fields.
@@ -349,11 +349,11 @@ mod tests {
     fn the_filter_of_fetched_points_is_optional_between_nodes() {
         let (ids, with_payload, with_vectors) = (vec![PointId::Num(7)], PayloadSelector::All, VectorSelector::None);
         let first_version = vec![(ids, with_payload, with_vectors)];
-        let read: Vec<Get> = postcard::from_bytes(&postcard::to_stdvec(&first_version).unwrap()).unwrap();
+        let read: Vec<Get> = postcard::from_bytes(&postcard::to_vec(&first_version).unwrap()).unwrap();
         assert_eq!((read[0].ids.len(), &read[0].filter), (1, &None));
         let filter = Some(Arc::new(Filter::default().excluding([PointId::Num(8)])));
         let sent: Vec<Get> = read.into_iter().map(|get| Get { filter: filter.clone(), ..get }).collect();
-        let sent = postcard::to_stdvec(&sent).unwrap();
+        let sent = postcard::to_vec(&sent).unwrap();
         assert_eq!(
             postcard::from_bytes::<Vec<(Vec<PointId>, PayloadSelector, VectorSelector)>>(&sent).unwrap(),
             first_version

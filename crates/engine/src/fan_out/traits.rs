@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fetch::{Fetch, FetchedPoints};
 use crate::explain::{Outline, PartPlan, ShardAnswer};
+use crate::polled::{DecodeError, take_polled};
 use crate::several::Origins;
 use crate::{Error, Tenant};
 
@@ -29,12 +30,12 @@ pub trait ShardRead: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Self::Part, ReadError>;
 
     /// Encodes reads for another node.
-    fn encode(reads: &[Arc<Self>]) -> postcard::Result<Vec<u8>> {
-        postcard::to_stdvec(reads)
+    fn encode(reads: &[Arc<Self>]) -> Vec<u8> {
+        postcard::to_vec(reads).unwrap_or_default()
     }
 
-    fn decode(bytes: &[u8]) -> postcard::Result<Vec<Self>> {
-        crate::polled::take_polled(bytes).map(|(reads, _)| reads)
+    fn decode(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
+        take_polled(bytes).map(|(reads, _)| reads)
     }
 
     /// Whether the shard answers sooner than a job on another thread would start.

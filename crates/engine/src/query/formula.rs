@@ -354,9 +354,9 @@ mod tests {
         // Nodes of the first version have an entry for every prefetch.
         let mut all: Vec<Option<f32>> = vec![None; 1_000];
         (all[1], all[900]) = (Some(2.0), Some(4.0));
-        let sent = postcard::to_stdvec(&scores).unwrap();
+        let sent = postcard::to_vec(&scores).unwrap();
         assert_eq!(postcard::from_bytes::<Vec<Option<f32>>>(&sent).unwrap(), all[..901]);
-        assert_eq!(postcard::from_bytes::<PrefetchScores>(&postcard::to_stdvec(&all).unwrap()).unwrap(), scores);
+        assert_eq!(postcard::from_bytes::<PrefetchScores>(&postcard::to_vec(&all).unwrap()).unwrap(), scores);
     }
 
     /// It would take minutes to look through them for each candidate.

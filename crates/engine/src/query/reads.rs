@@ -20,7 +20,7 @@ use super::result_fields::{ResultFields, bare_bytes};
 use crate::explain::{Outline, ShardAnswer};
 use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, Step, and_unexpired};
 use crate::merge::{Page, ScoreCutoff, ScoredHit, first_ids, ranked, trimmed};
-use crate::polled::take_polled;
+use crate::polled::{DecodeError, take_polled};
 use crate::several::Origins;
 use crate::{Error, Tenant};
 
@@ -299,13 +299,13 @@ impl ShardRead for LevelRead {
         }
     }
 
-    fn encode(reads: &[Arc<LevelRead>]) -> postcard::Result<Vec<u8>> {
+    fn encode(reads: &[Arc<LevelRead>]) -> Vec<u8> {
         let (fields, may_estimate): (Vec<_>, Vec<_>) =
             reads.iter().map(|read| (&read.fields, read.may_estimate)).unzip();
-        postcard::to_stdvec(&(reads, fields, may_estimate))
+        postcard::to_vec(&(reads, fields, may_estimate)).unwrap_or_default()
     }
 
-    fn decode(bytes: &[u8]) -> postcard::Result<Vec<LevelRead>> {
+    fn decode(bytes: &[u8]) -> Result<Vec<LevelRead>, DecodeError> {
         let (mut reads, rest): (Vec<LevelRead>, _) = take_polled(bytes)?;
         let (fields, rest): (Vec<Option<ResultFields>>, _) = take_polled(rest).unwrap_or_default();
         let may_estimate: Vec<bool> = postcard::from_bytes(rest).unwrap_or_default();

@@ -299,7 +299,7 @@ impl Engine {
         let Some(PointSelector::Filter(filter)) = op.selector() else { return Ok(op.named_count() as u64) };
         let is_indexed = missing_in_filter(&route.collection.config.field_indexes, filter).is_none();
         // Counting by a filter without an index would cost as much as the write: half of all points are assumed.
-        let counted = Count { filter: Some(filter.clone()).filter(|_| is_indexed && !filter.is_empty()) };
+        let counted = Count { filter: (is_indexed && !filter.is_empty()).then(|| filter.clone()) };
         let points = self.gather_one(route, counted, ANY_REPLICA).await?;
         Ok(if is_indexed || filter.is_empty() { points } else { points / 2 })
     }

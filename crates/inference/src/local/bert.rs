@@ -5,6 +5,7 @@ use tokenizers::Encoding;
 use super::config::Config;
 use super::layers::{Attention, DistanceBias, FeedForward, LayerNorm, Scratch, add};
 use super::linear::Linear;
+use super::text::token_types;
 use super::weights::Weights;
 use crate::Error;
 
@@ -105,13 +106,13 @@ impl Bert {
         let mut states = Vec::with_capacity(sequences.iter().map(Encoding::len).sum::<usize>() * self.size);
         for sequence in sequences {
             let mut next_position = self.first_position;
-            for (word, kind) in sequence.get_ids().iter().zip(sequence.get_type_ids()) {
+            for (word, kind) in sequence.ids().iter().zip(token_types(sequence)) {
                 let word = *word as usize;
                 // Where positions count on from the padding token, that token keeps its own ID as its position.
                 let is_padding = word + 1 == self.first_position;
                 let position = if is_padding { word } else { next_position };
                 next_position += usize::from(!is_padding);
-                let kind = if self.token_types.len() == self.size { 0 } else { *kind as usize };
+                let kind = if self.token_types.len() == self.size { 0 } else { usize::from(kind) };
                 let start = states.len();
                 states.resize(start + self.size, 0.0);
                 for (table, row) in [(&self.words, word), (&self.token_types, kind), (&self.positions, position)] {

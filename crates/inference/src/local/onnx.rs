@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokenizers::Encoding;
 
 use super::config::{Config, unreadable};
+use super::text::token_types;
 use crate::Error;
 
 /// Names the library, if the system does not find it.
@@ -47,12 +48,11 @@ impl Onnx {
     }
 
     fn first_output(&self, session: &mut Session, sequence: &Encoding) -> Result<Vec<f32>, Error> {
-        let widened = |values: &[u32]| values.iter().copied().map(i64::from).collect();
         let input = |name: &str| {
             let values: Vec<i64> = match name {
-                "input_ids" => widened(sequence.get_ids()),
-                "attention_mask" => widened(sequence.get_attention_mask()),
-                "token_type_ids" => widened(sequence.get_type_ids()),
+                "input_ids" => sequence.ids().iter().copied().map(i64::from).collect(),
+                "attention_mask" => vec![1; sequence.len()],
+                "token_type_ids" => token_types(sequence).map(i64::from).collect(),
                 "position_ids" => (self.first_position as i64..).take(sequence.len()).collect(),
                 other => return Err(wrong_export(&format!("has the input `{other}`"))),
             };

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use tokenizers::normalizers::{Lowercase, NormalizerWrapper, Sequence};
-use tokenizers::{EncodeInput, Encoding, Model, OffsetType, PostProcessor, PreTokenizer, Tokenizer, TruncationParams};
+use serde_json::{Value, json};
+use tokenizers::{EncodeOptions, Encoding, Inputs, Tokenizer, TruncationParams};
 
 use super::bert::Bert;
 use super::config::{Config, unreadable};
@@ -55,22 +55,23 @@ impl TextModel {
     }
 
     /// The tokens of a text, or of a pair of them.
-    pub(super) fn tokens<'a>(&self, input: impl Into<EncodeInput<'a>>) -> Result<Encoding, Error> {
-        let tokens = self.tokenizer.encode_fast(input, true).map_err(Error::failed)?;
+    pub(super) fn tokens(&self, input: impl Into<Inputs>) -> Result<Encoding, Error> {
+        let tokens = self.encode(input, &self.truncating())?;
         if tokens.is_empty() { Err(Error::Input("a text has no tokens".to_owned())) } else { Ok(tokens) }
     }
 
-    /// The number of tokens in a text before truncation, including special tokens. This runs the tokenizer's steps one by one,
-    /// because a second tokenizer without truncation would need another copy of the vocabulary.
+    /// The number of tokens in a text before truncation, including special tokens.
     pub(super) fn count_tokens(&self, text: &str) -> Result<usize, Error> {
-        let tokenizer = &self.tokenizer;
-        let mut words = tokenizer.get_added_vocabulary().extract_and_normalize(tokenizer.get_normalizer(), text);
-        if let Some(splitter) = tokenizer.get_pre_tokenizer() {
-            splitter.pre_tokenize(&mut words).map_err(Error::failed)?;
-        }
-        words.tokenize(|word| tokenizer.get_model().tokenize(word.get())).map_err(Error::failed)?;
-        let special = tokenizer.get_post_processor().map_or(0, |processor| processor.added_tokens(false));
-        Ok(words.into_encoding(None, 0, OffsetType::None).map_err(Error::failed)?.len() + special)
+        Ok(self.encode(text, &self.truncating().without_truncation())?.len())
+    }
+
+    fn truncating(&self) -> EncodeOptions {
+        EncodeOptions::default().without_padding().with_truncation(TruncationParams::new(self.tokens_max))
+    }
+
+    fn encode(&self, input: impl Into<Inputs>, options: &EncodeOptions) -> Result<Encoding, Error> {
+        let mut encoded = self.tokenizer.encode(input, options).wait().map_err(Error::failed)?;
+        encoded.pop().ok_or_else(|| Error::failed("its tokenizer has returned nothing"))
     }
 
     /// How many tokens at the beginning of a sequence belong to its prefix and are left out of the pooling.
@@ -78,8 +79,8 @@ impl TextModel {
         if prefix.is_empty() || self.pooling.as_ref().is_none_or(|pooling| pooling.includes_prompt) {
             return Ok(0);
         }
-        let alone = self.tokenizer.encode_fast(prefix, true).map_err(Error::failed)?;
-        let has_end_token = alone.get_special_tokens_mask().last() == Some(&1);
+        let alone = self.encode(prefix, &self.truncating())?;
+        let has_end_token = !self.tokenizer.get_post_processor().single().suffix.is_empty();
         Ok((alone.len() - usize::from(has_end_token)).min(sequence.len() - 1))
     }
 
@@ -98,18 +99,26 @@ impl TextModel {
     }
 }
 
+/// Returns for each token the sequence of a pair to which it belongs.
+pub(super) fn token_types(sequence: &Encoding) -> impl Iterator<Item = u8> {
+    sequence.type_ids().unwrap_or_default().iter().copied().chain(std::iter::repeat(0)).take(sequence.len())
+}
+
 fn tokenizer(path: &Path, pipeline: &Pipeline) -> tokenizers::Result<Tokenizer> {
-    let mut tokenizer = Tokenizer::from_file(path)?;
-    let (max_length, takes_pairs) = (pipeline.tokens_max, pipeline.pooling.is_none());
-    if max_length <= tokenizer.get_post_processor().map_or(0, |processor| processor.added_tokens(takes_pairs)) {
-        return Err(format!("the model's limit of {max_length} tokens leaves no room for a text").into());
-    }
-    tokenizer
-        .with_padding(None)
-        .with_truncation(Some(TruncationParams { max_length, ..TruncationParams::default() }))?;
+    let mut text = std::fs::read_to_string(path)?;
     if pipeline.lowercases {
-        let steps = [NormalizerWrapper::from(Lowercase)].into_iter().chain(tokenizer.get_normalizer().cloned());
-        tokenizer.with_normalizer(Some(Sequence::new(steps.collect())))?;
+        // A tokenizer cannot be changed once it is loaded.
+        let mut config: serde_json::Map<String, Value> = serde_json::from_str(&text)?;
+        let own = config.remove("normalizer").filter(|own| !own.is_null());
+        let steps: Vec<Value> = [json!({"type": "Lowercase"})].into_iter().chain(own).collect();
+        config.insert("normalizer".to_owned(), json!({"type": "Sequence", "normalizers": steps}));
+        text = serde_json::to_string(&config)?;
+    }
+    let (tokenizer, tokens_max) = (tokenizers::from_str(&text)?, pipeline.tokens_max);
+    let processor = tokenizer.get_post_processor();
+    let template = if pipeline.pooling.is_none() { processor.pair() } else { processor.single() };
+    if tokens_max <= template.n_special() {
+        return Err(format!("the model's limit of {tokens_max} tokens leaves no room for a text").into());
     }
     Ok(tokenizer)
 }

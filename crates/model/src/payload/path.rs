@@ -225,7 +225,7 @@ mod tests {
             assert_eq!(path(text).to_string(), want);
             assert_eq!(path(want), path(text));
             assert_eq!(serde_json::to_value(path(text)).unwrap(), want);
-            let bytes = postcard::to_stdvec(&path(text)).unwrap();
+            let bytes = postcard::to_vec(&path(text)).unwrap();
             assert_eq!(postcard::from_bytes::<Path>(&bytes).unwrap(), path(text));
         }
     }

@@ -248,7 +248,7 @@ fn take_value<'a>(rest: &mut &'a str) -> serde_json::Result<Option<&'a str>> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use serde_json::{Map, json};
+    use serde_json::{Map, Value, json};
 
     use super::*;
 

@@ -446,7 +446,7 @@ impl Loading {
             Kind::Geo(geo_index) => geo_index.lookup.put_numbers(slot, numbers()?),
             Kind::Text(text) => text.put_numbers(slot, numbers()?),
             Kind::Float(_) | Kind::Datetime(_) | Kind::Integer { lookup: None, .. } => {
-                self.keys.put(slot, &words.chunks_exact(2).map(two_words).collect::<Vec<Key>>());
+                self.keys.put(slot, &words.as_chunks::<2>().0.iter().map(|pair| two_words(pair)).collect::<Vec<Key>>());
             }
         }
         Some(())

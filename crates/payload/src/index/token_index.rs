@@ -364,7 +364,7 @@ mod tests {
         let mut words = words(true, &[&["a b", "b"], &["b c c"], &["", ""]]);
         assert_eq!((words.document_count, words.token_count, words.several.len()), (2, 6, 2));
         assert_eq!(words.texts_of(0), Texts::from_iter([&["a", "b"][..], &["b"]]));
-        assert_eq!((words.texts_of(2).len(), words.texts_of(9).len()), (2, 0));
+        assert_eq!((words.texts_of(2).text_count(), words.texts_of(9).text_count()), (2, 0));
         (0..3).for_each(|slot| words.remove(slot));
         assert_eq!((words.document_count, words.token_count, words.several.len()), (0, 0, 0));
         assert_eq!(words.dictionary.len(), 0);

@@ -103,7 +103,7 @@ impl StateMachine for SimulatedMachine {
         let MachineState { position, applied, commands } = self.live.lock().clone();
         let empty = || StorageError::Failed { path: folder.to_owned(), what: "the state is empty".to_owned() };
         let position = position.ok_or_else(empty)?;
-        let bytes = postcard::to_stdvec(&(&position.0, applied, commands)).unwrap();
+        let bytes = postcard::to_vec(&(&position.0, applied, commands)).unwrap();
         std::fs::write(folder.join("state"), bytes).unwrap();
         Ok(position)
     }

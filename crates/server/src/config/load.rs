@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use figment::error::{Actual, Kind};
-use figment::providers::{Format, Serialized, Yaml};
+use figment::providers::{Serialized, Yaml};
 use figment::value::{Dict, Map, Tag, Value};
 use figment::{Figment, Metadata, Profile, Provider};
 use serde::de::{Error as _, MapAccess, Visitor};
@@ -109,8 +109,9 @@ fn file(path: &Path, defaults: &Figment) -> Result<Settings, ConfigError> {
 fn yaml(text: &str, from: String, defaults: &Figment) -> Result<Settings, ConfigError> {
     // YAML would parse it as null.
     let is_empty = text.split(['\n', '\r']).all(|line| line.trim().is_empty() || line.trim_start().starts_with('#'));
+    // The error leaves out the lines of the file, because they may have secrets.
     let Sections(sections) = Yaml::from_str(if is_empty { "{}" } else { text })
-        .map_err(|error| ConfigError::Syntax { from: from.clone(), why: error.to_string() })?;
+        .map_err(|error| ConfigError::Syntax { from: from.clone(), why: error.without_snippet().to_string() })?;
     checked(sections, from, defaults)
 }
 
@@ -209,10 +210,10 @@ fn nested(values: Vec<(String, Value)>) -> Dict {
 /// Inserts `a.b = value` in nested form.
 fn insert(dict: &mut Dict, key: &str, value: Value) {
     let Some((first, rest)) = key.split_once('.') else {
-        dict.insert(key.into(), value);
+        dict.insert(key.to_owned(), value);
         return;
     };
-    let inner = dict.entry(first.into()).or_insert_with(|| Value::Dict(Tag::Default, Dict::new()));
+    let inner = dict.entry(first.to_owned()).or_insert_with(|| Value::Dict(Tag::Default, Dict::new()));
     // A value where a section should be is kept, so that the type check refuses it.
     if let Value::Dict(_, inner) = inner {
         insert(inner, rest, value);
@@ -306,7 +307,7 @@ fn metadata_name(metadata: &Metadata) -> String {
 fn config_error(error: figment::Error, figment: &Figment) -> ConfigError {
     let path = error.path.join(".");
     let from = origin(figment, &path);
-    match error.kind {
+    match error.kind.clone() {
         Kind::UnknownField(field, known) => {
             let key = if path.is_empty() || path.ends_with(&field) { path } else { format!("{path}.{field}") };
             let key = if key.is_empty() { field } else { key };

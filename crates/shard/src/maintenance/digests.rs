@@ -44,7 +44,7 @@ fn digest(
         Err(_) => (&view.point(id)?.unwrap_or_default().0).into(),
     };
     // Writing to a growing vector cannot fail.
-    let content = postcard::to_stdvec(&(&*payload.0, vectors)).unwrap_or_default();
+    let content = postcard::to_vec(&(&*payload.0, vectors)).unwrap_or_default();
     Ok(PointDigest { version, bytes: content.len() as u64, crc: crc32fast::hash(&content) })
 }
 

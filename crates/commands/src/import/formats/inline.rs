@@ -54,7 +54,7 @@ pub(super) fn remove_base64(text: &mut String) -> bool {
     const LINE_BYTES_MIN: usize = 60;
     let (mut kept, mut done, mut start) = (String::new(), 0, 0);
     let mut line_start = 0;
-    for (at, byte) in text.bytes().chain([b' ']).enumerate() {
+    for (at, byte) in text.bytes().chain(*b" ").enumerate() {
         if byte == b'\n' && at - line_start >= LINE_BYTES_MIN {
             line_start = at + 1;
         } else if !byte.is_ascii_alphanumeric() && !b"+/=".contains(&byte) {

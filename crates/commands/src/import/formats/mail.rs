@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read};
 
-use mail_parser::{Address, Message, MessageParser, MimeHeaders, PartType};
+use mail_parser::{AddressList, Mailbox, MessageParser, MessageRef, PartKind};
 use serde_json::{Value, json};
 
 use super::{attachment, html};
@@ -53,7 +53,7 @@ fn without_bom(bytes: &[u8]) -> &[u8] {
 fn message(input: &Input, bytes: &[u8], number: u64, sink: Sink) -> Result<(), Stop> {
     let (place, parsed) =
         (Place::Message(number), MessageParser::default().parse(without_bom(bytes).trim_ascii_start()));
-    let Some(message) = parsed.filter(|message| message.headers().iter().any(|header| !header.name.is_other())) else {
+    let Some(message) = parsed.filter(|message| message.headers().has_known()) else {
         return sink(place, Item::Unreadable("it is not an email, because it has no headers".to_owned()));
     };
     let fields = [
@@ -64,47 +64,45 @@ fn message(input: &Input, bytes: &[u8], number: u64, sink: Sink) -> Result<(), S
     ];
     let fields = fields.into_iter().filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.to_owned(), value));
     sink(place, Item::Fields(fields.collect()))?;
-    body(input, &message, 1, &mut |item| sink(place, item))
+    body(input, message.root(), 1, &mut |item| sink(place, item))
 }
 
-fn addresses(list: Option<&Address>) -> Value {
-    let text = |one: &mail_parser::Addr| match (one.name(), one.address()) {
+fn addresses(list: Option<AddressList>) -> Value {
+    let text = |one: Mailbox| match (one.name(), one.address()) {
         (Some(name), Some(address)) => format!("{name} <{address}>"),
         (name, address) => name.or(address).unwrap_or_default().to_owned(),
     };
-    list.map(|list| list.iter().map(text).collect()).unwrap_or_default()
+    list.map(|list| list.mailboxes().map(text).collect()).unwrap_or_default()
 }
 
 fn body(
     input: &Input,
-    message: &Message,
+    message: MessageRef,
     depth: usize,
     take: &mut dyn FnMut(Item) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     take(Item::heading(depth, message.subject().unwrap_or_default()))?;
     // The plain alternative may only say that the message is in HTML.
-    for part in message.html_bodies().filter(|part| part.is_text()).chain(message.attachments()) {
+    for part in message.html_body().filter(|part| part.is_text()).chain(message.attachments()) {
         let subtype = part.content_type().and_then(|kind| kind.subtype()).unwrap_or("plain");
-        if part.is_encoding_problem || part.text_contents().is_some_and(|text| text.contains('\u{fffd}')) {
+        let (text, problems) = part.text_checked().unwrap_or_default();
+        if part.has_problems() || !problems.is_empty() || text.contains('\u{fffd}') {
             take(Item::Note("a part of it is not encoded as it claims, so some text may be wrong".to_owned()))?;
         }
-        match &part.body {
-            PartType::Html(page) => html::blocks(input, page, &mut |_, item| match item {
+        match part.kind() {
+            PartKind::Html => html::blocks(input, &text, &mut |_, item| match item {
                 Item::Block(Block::Heading(level, text)) => take(Item::heading(DEPTH_MAX + level, text)),
                 Item::Block(Block::Title(_)) => Ok(()),
                 other => take(other),
             })?,
-            PartType::Text(text) if matches!(subtype, "plain" | "markdown" | "csv") => {
+            PartKind::Text if matches!(subtype, "plain" | "markdown" | "csv") => {
                 text.replace("\r\n", "\n").split("\n\n").try_for_each(|text| take(Item::paragraph(text)))?;
             }
-            PartType::Message(forwarded) if depth < DEPTH_MAX => body(input, forwarded, depth + 1, take)?,
-            _ => attachment::read(
-                input,
-                part.attachment_name().unwrap_or(subtype),
-                part.contents(),
-                DEPTH_MAX + 1,
-                take,
-            )?,
+            PartKind::Message(forwarded) if depth < DEPTH_MAX => body(input, forwarded, depth + 1, take)?,
+            _ => {
+                let bytes = if part.is_text() { text.as_bytes().into() } else { part.decoded() };
+                attachment::read(input, part.attachment_name().unwrap_or(subtype), &bytes, DEPTH_MAX + 1, take)?;
+            }
         }
     }
     Ok(())

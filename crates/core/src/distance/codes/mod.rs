@@ -358,7 +358,7 @@ impl CodeDistances {
     /// The numbers of a row of 4 bits into `z`, and its step. `None`: it has other bits.
     #[inline(always)]
     pub fn read_row(&self, row: &[u8], z: &mut Vec<f32>) -> Option<f32> {
-        let dim = Some(self.shape.dim).filter(|_| self.layout == Layout::Four)?;
+        let dim = (self.layout == Layout::Four).then_some(self.shape.dim)?;
         z.clear();
         z.extend(row[..dim.div_ceil(2)].iter().map(|codes| f32::from(codes & 15) - 8.0));
         z.extend(row[..dim / 2].iter().map(|codes| f32::from(codes >> 4) - 8.0));

@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quiver_model::{Slot, SparseVector};
-use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, array, fingerprint};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, fingerprint};
 use quiver_paging::slots::{Bitmap, LiveBits, Pin, Slots};
 
 use super::list::{Offsets, WINDOW_WORDS, len_of};
@@ -118,7 +118,7 @@ impl SparseIndex {
             let window = bytes.split_at_checked(WINDOW_WORDS * 8);
             let window = window.and_then(|(members, lists)| Some((members, decode(lists)?)));
             let (words, postings) = window.ok_or_else(|| input.damaged("lists"))?;
-            members.extend(words.chunks_exact(8).map(|word| u64::from_le_bytes(array(word))));
+            members.extend(words.as_chunks().0.iter().copied().map(u64::from_le_bytes));
             windows.push(postings);
         }
         input.check_end()?;

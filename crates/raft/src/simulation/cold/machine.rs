@@ -77,7 +77,7 @@ impl StateMachine for ShardMachine {
     fn apply(&self, entries: &[Committed<'_>], position: &Position) -> Result<Vec<Vec<u8>>, StorageError> {
         let mut live = self.live.lock();
         let commands = entries.iter().filter_map(|entry| Some(postcard::from_bytes(entry.command?).unwrap()));
-        let replies = commands.map(|command| postcard::to_stdvec(&self.apply_command(&mut live, command)).unwrap());
+        let replies = commands.map(|command| postcard::to_vec(&self.apply_command(&mut live, command)).unwrap());
         let replies = replies.collect();
         live.position = Some(position.0.clone());
         // The database may flush at any time.
@@ -97,7 +97,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn export(&self, folder: &Path) -> Result<Position, StorageError> {
-        std::fs::write(folder.join("state"), postcard::to_stdvec(&*self.live.lock()).unwrap()).unwrap();
+        std::fs::write(folder.join("state"), postcard::to_vec(&*self.live.lock()).unwrap()).unwrap();
         let empty = || StorageError::Failed { path: folder.to_owned(), what: "the state is empty".to_owned() };
         self.position()?.ok_or_else(empty)
     }

@@ -86,7 +86,7 @@ impl Member {
 
     /// Proposes a command through this node's replica, or else through other nodes.
     pub(super) async fn propose(&self, shard: ShardId, command: Command) -> Result<Reply, ProposeError> {
-        let bytes = postcard::to_stdvec(&command).unwrap();
+        let bytes = postcard::to_vec(&command).unwrap();
         let proposed = match self.replica(shard) {
             Some((group, _)) => group.propose(bytes).await,
             None => {

@@ -330,7 +330,7 @@ fn candidate_count(ef_construction: usize) -> usize {
 
 /// Takes the next number below `end`.
 fn claim(next: &AtomicUsize, end: usize) -> Option<usize> {
-    next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |number| (number < end).then_some(number + 1)).ok()
+    next.try_update(Ordering::Relaxed, Ordering::Relaxed, |number| (number < end).then_some(number + 1)).ok()
 }
 
 /// Returns random positions in ascending order. Evenly spaced ones could follow a period of the data.
