@@ -202,7 +202,7 @@ async fn points_are_queried_scrolled_counted_and_retrieved() {
 
     let searches = vec![
         QueryPointsBuilder::new(COLLECTION).query(vec![1.0, 0.0, 0.0]).limit(1).build(),
-        QueryPointsBuilder::new(COLLECTION).query(vec![0.0, 1.0_f32, 0.0]).score_threshold(1.0).build(),
+        QueryPointsBuilder::new(COLLECTION).query(vec![0.0, 1.0, 0.0]).score_threshold(1.0_f32).build(),
     ];
     let batches = client.query_batch(QueryBatchPointsBuilder::new(COLLECTION, searches)).await.unwrap().result;
     assert_eq!(batches.iter().map(|batch| batch.result.len()).collect::<Vec<_>>(), [1, 0]);
