@@ -44,7 +44,7 @@ async function status(promise) {
 test("title and version", async () => {
   const root = await client.versionInfo();
   assert.equal(root.title, "qdrant - vector search engine");
-  assert.match(root.version, /^1\.19\.\d+/);
+  assert.match(root.version, /^1\.21\.\d+/);
 });
 
 test("collections", async () => {
@@ -62,7 +62,7 @@ test("collections", async () => {
   });
 });
 
-test("query, search and batches", async () => {
+test("queries and batches", async () => {
   await withCollection("js-query", async (name) => {
     const found = await client.query(name, { query: [2, 1, 0], limit: 2, with_payload: ["color"] });
     assert.deepEqual(found.points.map(({ id, score, payload }) => ({ id, score, payload })), [
@@ -74,10 +74,6 @@ test("query, search and batches", async () => {
     assert.deepEqual(byId.points.map((one) => one.id), [POINTS[2].id]);
     const batch = await client.queryBatch(name, { searches: [{ query: [1, 0, 0], limit: 1 }, { query: [0, 1, 0], score_threshold: 1 }] });
     assert.deepEqual(batch.map((one) => one.points.length), [1, 0]);
-    const searched = await client.search(name, { vector: [2, 1, 0], limit: 1, with_vector: true });
-    assert.deepEqual(searched.map(({ id, vector }) => ({ id, vector })), [{ id: POINTS[2].id, vector: [1, 1, 0] }]);
-    const searches = await client.searchBatch(name, { searches: [{ vector: [1, 0, 0], limit: 1 }] });
-    assert.equal(searches.length, 1);
   });
 });
 

@@ -117,5 +117,7 @@ def describe(crate, public_api):
         if shortest.setdefault(item["id"], path) != path:
             aliases[path] = shortest[item["id"]]
     lines = {re.sub(r"\bquiver(::[a-z]\w*)*::[A-Z]\w*", lambda path: aliases.get(path[0], path[0]), line) for line in lines}
+    # `Infallible` is another name for `!`.
+    lines = {re.sub(r"= never$", "= Infallible", line) for line in lines}
     lines.update(f"{alias} is {path}" for alias, path in aliases.items())
     return {re.sub(r"\bquiver::|^pub ", "", line) for line in lines if "StructuralPartialEq" not in line}

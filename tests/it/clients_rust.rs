@@ -161,7 +161,7 @@ async fn collections_are_created_listed_and_deleted() {
     let server = Server::start().await;
     let health = server.client().health_check().await.unwrap();
     assert_eq!(health.title, "qdrant - vector search engine");
-    assert!(health.version.starts_with("1.19."), "{}", health.version);
+    assert!(health.version.starts_with("1.21."), "{}", health.version);
 
     let client = with_cities(&server).await;
     assert!(client.collection_exists(COLLECTION).await.unwrap());

@@ -77,7 +77,7 @@ impl Client {
     }
 
     fn build(flags: &Connection, http: blocking::ClientBuilder) -> Result<Client, Failure> {
-        quiver_tls::install_provider();
+        install_tls_provider();
         let scheme = if flags.url.contains("://") { "" } else { "http://" };
         let url = format!("{scheme}{}", flags.url.trim_end_matches('/'));
         let unusable = |why: String| Failure::Unreachable { url: url.clone(), why };
@@ -177,6 +177,19 @@ fn from_file<T>(path: &Path, parse: fn(&[u8]) -> reqwest::Result<T>) -> Result<T
     let unusable = |error: &dyn Error| Failure::File { path: path.to_owned(), why: with_causes(error) };
     let pem = std::fs::read(path).map_err(|error| unusable(&error))?;
     parse(&pem).map_err(|error| unusable(&error))
+}
+
+/// An HTTP client cannot be built without a provider. This does nothing if the process has one already.
+pub fn install_tls_provider() {
+    let _ = tls_provider().install_default();
+}
+
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange, but the alternative adds a large C library to every build"
+)]
+pub(crate) fn tls_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 /// The error and its causes in one line. A cause whose words stand there already is left out.

@@ -19,5 +19,5 @@ pub mod search;
 pub mod migrate;
 pub mod eval;
 
-pub use client::with_causes;
+pub use client::{install_tls_provider, with_causes};
 pub use failure::Failure;

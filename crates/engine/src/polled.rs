@@ -1,12 +1,10 @@
 //! Lets the decoding of a message from another node end as soon as its request holds too much memory.
 
-use std::convert::Infallible;
-
 use postcard::de_flavors::{Flavor, Slice};
 use postcard::{Deserializer, DeserializerError, UnexpectedEnd};
 use serde::Deserialize;
 
-pub(crate) type DecodeError = DeserializerError<UnexpectedEnd, Infallible>;
+pub(crate) type DecodeError = DeserializerError<UnexpectedEnd, !>;
 
 /// A message of up to this size is decoded without polls, which is faster.
 const SHORT_BYTES: usize = 64 << 10;
@@ -26,7 +24,7 @@ struct Polled<'de>(Slice<'de>);
 impl<'de> Flavor<'de> for Polled<'de> {
     type Remainder = &'de [u8];
     type PopError = UnexpectedEnd;
-    type FinalizeError = Infallible;
+    type FinalizeError = !;
 
     #[inline]
     fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
@@ -44,7 +42,7 @@ impl<'de> Flavor<'de> for Polled<'de> {
         self.0.try_take_n(count)
     }
 
-    fn finalize(self) -> Result<&'de [u8], Infallible> {
+    fn finalize(self) -> Result<&'de [u8], !> {
         self.0.finalize()
     }
 }

@@ -1,12 +1,10 @@
 //! Decodes the points of an upsert exactly as `postcard` would, but copies a dense vector at once instead of number by number.
 
-use std::convert::Infallible;
-
 use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use quiver_model::{NamedVectors, PointId, Vector};
 use serde::Deserialize;
 
-pub(crate) type Error = DeserializerError<UnexpectedEnd, Infallible>;
+pub(crate) type Error = DeserializerError<UnexpectedEnd, !>;
 
 /// This is the variant number of [`Vector::Dense`].
 const DENSE: u8 = 0;

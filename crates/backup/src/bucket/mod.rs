@@ -90,7 +90,8 @@ impl S3Settings {
 
     fn google_builder(&self, options: ClientOptions) -> GoogleCloudStorageBuilder {
         // `from_env` would take the variable SERVICE_ACCOUNT, which pods often have for other purposes, for the path of a key file.
-        let mut builder = GoogleCloudStorageBuilder::new();
+        // Bulk deletions need the JSON API, and an endpoint may have only the XML API.
+        let mut builder = GoogleCloudStorageBuilder::new().with_disable_bulk_delete(true);
         if let Ok(path) = env::var("GOOGLE_APPLICATION_CREDENTIALS") {
             builder = builder.with_application_credentials(path);
         }

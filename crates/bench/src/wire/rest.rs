@@ -54,7 +54,7 @@ impl Client {
 
 /// A client that sends the API key with every request. reqwest is built without a crypto provider, so this installs one.
 pub(crate) fn http(target: &Target) -> Result<reqwest::Client, CallError> {
-    quiver_tls::install_provider();
+    quiver_commands::install_tls_provider();
     let mut headers = HeaderMap::new();
     if let Some(key) = &target.api_key {
         let mut key = HeaderValue::from_str(key).map_err(|_| CallError::Key)?;

@@ -123,7 +123,9 @@ fn tls(ca_cert: Option<&Path>) -> Result<MakeRustlsConnect, Failure> {
     };
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(authorities);
-    Ok(MakeRustlsConnect::new(quiver_tls::client_builder().with_root_certificates(roots).with_no_client_auth()))
+    let builder = rustls::ClientConfig::builder_with_provider(crate::client::tls_provider().into());
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| Failure::Refused(error.to_string()))?;
+    Ok(MakeRustlsConnect::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
 fn failure(error: postgres::Error) -> Failure {

@@ -17,6 +17,7 @@ mod sparse;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
+pub(crate) use codes::Elsewhere;
 pub(crate) use codes::matrix::{CodeMatrix, Line, MatrixQuery, PANEL, PanelKernel, TILE, panel_kernel, words};
 pub use codes::{Code, CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
 pub(crate) use max_sim::MaxSimQuery;

@@ -183,8 +183,11 @@ async fn a_snapshot_of_format_6_is_recovered_with_its_graph() {
 async fn a_point_that_changes_have_made_larger_than_any_write_is_recovered() {
     let fixture = Fixture::with(1, 2, Metric::Dot).await;
     fixture.upsert(points(0..3)).await;
+    fixture.service.write("c", PointOp::ClearPayload { select: by_ids(&[1]) }, WAIT).await.unwrap();
+    // The payload gets the largest size that is allowed, and the point has a vector too.
+    let text_len = (COMMAND_BYTES_MAX - r#"{"a":"","b":"","c":""}"#.len()) / 3;
     for key in ["a", "b", "c"] {
-        let payload = payload(json!({(key): key.repeat(COMMAND_BYTES_MAX / 3)}));
+        let payload = payload(json!({(key): key.repeat(text_len)}));
         let set = PointOp::SetPayload { select: by_ids(&[1]), payload, key: None };
         fixture.service.write("c", set, WAIT).await.unwrap();
     }

@@ -126,8 +126,17 @@ pub(crate) struct PreparedQuery<'a> {
 pub struct Code<'a> {
     pub(crate) first: &'a [u8],
     pub(crate) second: &'a [u8],
-    /// If this is set, both parts are empty, and the full vector of the slot has to be read instead.
-    pub(crate) stands_for: Option<Slot>,
+    /// If this is set, both parts are empty.
+    pub(crate) stands_for: Option<Elsewhere>,
+}
+
+/// What has to be read instead of an empty code.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Elsewhere {
+    /// The full vector of this slot.
+    Vector(Slot),
+    /// The code by which this slot is linked.
+    LinkCode(Slot),
 }
 
 impl<'a> Code<'a> {

@@ -20,7 +20,7 @@ use super::params::IndexParams;
 use super::rows::{FileKind, NotIntact, QueryBuffer, Rows};
 use super::spread::Spread;
 use super::storage::VectorStorage;
-use crate::distance::{Code, CodeBits, Distances, I32_SUM_DIM_MAX};
+use crate::distance::{Code, CodeBits, Distances, Elsewhere, I32_SUM_DIM_MAX};
 use crate::index::quantization::{CodeBuffer, CodeQuery, Codes, length};
 
 /// Vectors of up to this dimension have no codes: a row is one cache line, as its code would be.
@@ -64,8 +64,12 @@ pub enum DenseQuery<'a> {
     Halves(&'a [f16]),
     /// To be compared with codes.
     Code(CodeQuery<'a>),
-    /// The [link code](super::link_codes) of this slot.
-    LinkCode(Slot),
+}
+
+impl DenseQuery<'_> {
+    fn standing_for(what: Elsewhere) -> Self {
+        DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(what), ..Code::whole(&[]) }))
+    }
 }
 
 impl DenseRows {
@@ -284,7 +288,7 @@ impl DenseRows {
     fn stored_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> DenseQuery<'a> {
         self.load(&[slot]);
         if !self.has_copies(&[slot]) {
-            return DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(slot), ..Code::whole(&[]) }));
+            return DenseQuery::standing_for(Elsewhere::Vector(slot));
         }
         match (&self.vectors, &self.codes) {
             (Vectors::Numbers(vectors), _) => DenseQuery::Numbers(Self::row(vectors, pin, slot)),
@@ -312,10 +316,10 @@ impl DenseRows {
             self.load(slots);
         }
         match (query, &self.codes) {
-            (DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(slot), .. })), _) => {
-                self.score_between_stored(slot, slots, out)
-            }
-            (DenseQuery::LinkCode(slot), _) => self.score_link_codes(pin, slot, slots, out),
+            (DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(what), .. })), _) => match what {
+                Elsewhere::Vector(slot) => self.score_between_stored(slot, slots, out),
+                Elsewhere::LinkCode(slot) => self.score_link_codes(pin, slot, slots, out),
+            },
             (DenseQuery::Code(code), Some(codes)) => codes.estimate(pin, code, slots, out),
             (DenseQuery::Code(_), None) => unreachable!("a code is made by codes"),
             _ if self.has_copies(slots) => self.score_copies(pin, query, slots, out),
@@ -368,7 +372,7 @@ impl DenseRows {
                 match query {
                     DenseQuery::Numbers(query) => of_query.copy_from_slice(&query[from..from + len]),
                     DenseQuery::Halves(query) => query[from..from + len].convert_to_f32_slice(of_query),
-                    DenseQuery::Code(_) | DenseQuery::LinkCode(_) => unreachable!("codes are compared with codes"),
+                    DenseQuery::Code(_) => unreachable!("codes are compared with codes"),
                 }
                 for (buffer, slot) in of_rows.iter_mut().zip(slots) {
                     self.decode(pin, *slot, from, &mut buffer[..len]);
@@ -550,7 +554,7 @@ impl Rows for DenseRows {
         });
         match code {
             Some(code) => DenseQuery::Code(CodeQuery::Row(code)),
-            None if self.link_codes_for(slot).is_some() => DenseQuery::LinkCode(slot),
+            None if self.link_codes_for(slot).is_some() => DenseQuery::standing_for(Elsewhere::LinkCode(slot)),
             None => self.stored_query(pin, slot),
         }
     }
@@ -564,7 +568,9 @@ impl Rows for DenseRows {
         let codes = self.codes.as_ref().filter(|codes| codes.is_coarse() && !codes.is_too_coarse(slot))?;
         Some(DenseQuery::Code(match self.slot_query(pin, slot) {
             DenseQuery::Code(CodeQuery::Row(row)) if row.stands_for.is_none() => codes.row_as_query(row, buffer),
-            DenseQuery::LinkCode(_) => codes.other_row_as_query(self.link_codes_for(slot)?, (pin, slot), buffer),
+            DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(Elsewhere::LinkCode(_)), .. })) => {
+                codes.other_row_as_query(self.link_codes_for(slot)?, (pin, slot), buffer)
+            }
             _ => codes.code_query(&self.read(pin, slot).ok()?, buffer),
         }))
     }
