@@ -244,11 +244,13 @@ def test_a_timeout_ends_the_weighing_of_feedback(site):
     assert refusal.value.status == 408 and time.monotonic() - started < 30
 
 
-def test_a_highlight_parses_only_its_field(site):
+@pytest.mark.parametrize(("selector", "payload"), [(False, None), ({"exclude": ["items"]}, {"text": "red fox"})])
+def test_a_highlight_keeps_only_its_field(site, selector, payload):
     node = create(site, 20, {"text": "red fox", "items": [{"a": 1}] * 10_000})
+    body = {"query": [0, 0], "limit": 20, "highlight": {"text": "fox", "field": "text"}, "with_payload": selector}
     with takes_at_most(node, 40):
-        hits = call(node, "POST", f"{POINTS}/query", {"query": [0, 0], "limit": 20, "highlight": {"text": "fox", "field": "text"}})
-    assert [("highlight" in hit, hit.get("payload")) for hit in hits["points"]] == [(True, None)] * 20
+        hits = call(node, "POST", f"{POINTS}/query", body)
+    assert [("highlight" in hit, hit.get("payload")) for hit in hits["points"]] == [(True, payload)] * 20
 
 
 def test_a_payload_does_not_grow_without_a_limit(site):
@@ -281,3 +283,13 @@ def test_payloads_from_other_nodes_are_not_parsed(site):
     with takes_at_most(nodes[1], 40):
         points = call(nodes[1], "POST", POINTS, {"ids": list(range(30))})
     assert [point["payload"] for point in points] == [payload] * 30
+
+
+def test_points_that_are_too_large_for_one_message_between_nodes(site):
+    nodes, payload = site.cluster(), {"text": "x" * 10_000_000}
+    call(nodes[0], "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 1, "replication_factor": 1})
+    for n in range(18):
+        nodes[0].write("c", [n], payload=payload)
+    remote = next(node for node in nodes if not call(node, "GET", "/collections/c/cluster")["local_shards"])
+    points = call(remote, "POST", f"{POINTS}/scroll", {"limit": 100})["points"]
+    assert [(point["id"], point["payload"] == payload) for point in points] == [(n, True) for n in range(18)]

@@ -5,6 +5,7 @@ import contextlib
 import json
 import socket
 import subprocess
+import time
 
 import grpc
 import h2.connection
@@ -172,6 +173,76 @@ def test_many_small_unread_responses_are_dropped_and_other_clients_are_served(no
             assert len(call(node, "POST", f"{POINTS}/scroll", {})["points"]) == 2
         eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Collections/Get",status="0"}') == 5_000)
         assert node.metric("quiver_request_memory_bytes") > 40 << 20
+
+
+@pytest.mark.parametrize("kind", ["defaults", "conditions"])
+def test_formulas_of_growing_size_are_served_and_then_refused(node, kind):
+    node.write("c", range(1, 20))
+    with pytest.raises(Refused, match=TOO_LARGE):
+        for step in range(20):
+            size = int(20_000 * 1.2**step)
+            defaults = {"formula": "x", "defaults": {"x": 1, "y": [{"a": 1}] * size}}
+            query = defaults if kind == "defaults" else {"formula": {"sum": [{"key": "tag", "match": {"value": 1}}] * size}}
+            eventually_served(node, f"{POINTS}/query", {"prefetch": {"limit": 4}, "query": query})
+
+
+def eventually_served(node, path, body):
+    """Retries as long as the response is 429."""
+    for _ in range(20):
+        try:
+            return call(node, "POST", path, body)
+        except Refused as refusal:
+            if refusal.status != 429:
+                raise
+            time.sleep(0.5)
+    pytest.fail("the response is always 429")
+
+
+def test_groups_that_all_look_up_one_large_point(node):
+    uuid = "abcdefabcdef4abc8defabcdefabcdef"
+    spellings = {"".join(letter.upper() if n >> at & 1 else letter for at, letter in enumerate(uuid)) for n in range(1_000)}
+    node.write("c", [1], payload={"group": sorted(spellings)})
+    call(node, "PUT", f"{POINTS}?wait=true", {"points": [{"id": uuid, "vector": [0, 0], "payload": {"text": "x" * 1_000_000}}]})
+    body = {"group_by": "group", "limit": 1_000, "with_lookup": {"collection": "c", "with_payload": ["text"]}}
+    with pytest.raises(Refused, match="^400.*MiB"):
+        call(node, "POST", f"{POINTS}/query/groups", body)
+
+
+DEEP_PATH, PLAIN = ".".join("a" * 200_000), {"size": 2, "distance": "Dot"}
+STOPWORDS = {"type": "text", "stopwords": {"custom": words(100_000).split()}}
+SETTINGS = {
+    "vectors": ("PUT", "new", {"vectors": {f"v{n}": PLAIN for n in range(2_000)}, "shard_number": 32}),
+    "stopwords": ("PUT", "many/index", {"field_name": "text", "field_schema": STOPWORDS}),
+    "field": ("PUT", "many/index", {"field_name": DEEP_PATH, "field_schema": "keyword"}),
+    "expiry": ("PATCH", "many", {"expiry_config": {"expires_at_key": DEEP_PATH}}),
+    "shard key": ("PUT", "many/shards", {"shard_key": "x" * 10_000_000}),
+}
+
+
+@pytest.mark.parametrize("kind", SETTINGS)
+def test_settings_that_do_not_fit_into_all_shards_are_refused(node, kind):
+    method, path, body = SETTINGS[kind]
+    call(node, "PUT", "/collections/many", {"vectors": PLAIN, "shard_number": 32, "sharding_method": "custom"})
+    call(node, "PUT", "/collections/many/shards", {"shard_key": "first"})
+    with pytest.raises(Refused, match=TOO_LARGE):
+        call(node, method, f"/collections/{path}", body)
+
+
+def test_large_settings_fit_into_one_shard_but_are_not_split_into_many(node):
+    call(node, "PUT", "/collections/one", {"vectors": PLAIN, "shard_number": 1})
+    call(node, "PUT", "/collections/one/index?wait=true", {"field_name": "text", "field_schema": STOPWORDS})
+    with pytest.raises(Refused, match=TOO_LARGE):
+        call(node, "POST", "/collections/one/cluster", {"start_resharding": {"shard_number": 32}})
+
+
+def test_large_payloads_are_replicated_to_another_shard_key(node):
+    call(node, "PUT", "/collections/keys", {"vectors": PLAIN, "sharding_method": "custom"})
+    for key in "ab":
+        call(node, "PUT", "/collections/keys/shards", {"shard_key": key})
+    for first in range(0, 200, 10):
+        node.write("keys", range(first, first + 10), "a", {"items": OBJECTS * 3})
+    call(node, "POST", "/collections/keys/cluster", {"replicate_points": {"from_shard_key": "a", "to_shard_key": "b"}})
+    assert call(node, "POST", "/collections/keys/points/count", {"shard_key": "b"})["count"] == 200
 
 
 def test_a_small_change_of_payloads_in_very_many_shards(node):

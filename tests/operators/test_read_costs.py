@@ -89,6 +89,21 @@ def test_groups_that_cannot_be_filled_cost_few_reads(site):
     assert [len(group["hits"]) for group in found] == [2] * 5 and 0 < reads <= 2 * usual
 
 
+@pytest.mark.parametrize("has_index", [False, True])
+def test_a_search_for_more_groups_than_there_are_does_not_rescore_the_full_ones(site, has_index):
+    start(node := site.node())
+    config = {"small": {"size": 1, "distance": "Euclid"}, "large": {"size": ROWS.shape[1], "distance": "Euclid", "on_disk": True}}
+    call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": {"m": 0}})
+    if has_index:
+        call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "kind", "field_schema": "integer"})
+    kinds = [9 if n == 5_000 else n % 4 for n in range(COUNT)]
+    points = [{"id": n, "vector": {"small": [n], "large": row}, "payload": {"kind": kinds[n]}} for n, row in enumerate(ROWS.tolist())]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    body = {"prefetch": {"query": [0], "using": "small"}, "query": ROWS[5_000].tolist(), "using": "large", "group_by": "kind"}
+    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+    assert [len(group["hits"]) for group in found] == [1, 3, 3, 3, 3] and found[0]["id"] == 9 and reads <= 200
+
+
 @pytest.mark.parametrize("has_formula", [False, True])
 def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site, has_formula):
     """The prefetch has small vectors in memory, and the query has large ones on disk. Each point's partner is far from it."""

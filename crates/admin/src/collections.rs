@@ -45,6 +45,7 @@ impl Admin {
         with_deadline(deadline, "creating a collection", async {
             self.begin_expiry(&mut config.expiry).await?;
             let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };
+            let _reserved = self.engine.reserve_for_settings(&command)?;
             let (created_index, _) = self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
             let created = self.control.state().collection(name.as_str()).cloned();
             // Another call has deleted it already.
@@ -86,6 +87,7 @@ impl Admin {
             }
             let (changes_limits, replication_factor) = (diff.strict_mode.is_some(), diff.replication_factor);
             let command = MetaCommand::UpdateCollection { name: name.to_owned(), diff };
+            let _reserved = self.engine.reserve_for_settings(&command)?;
             self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
             self.engine.warn_of_too_few_nodes(replication_factor.unwrap_or(1));
             if changes_limits && let Ok(collection) = self.engine.collection(name) {

@@ -42,7 +42,9 @@ impl Admin {
             let route = self.engine.route_to(collection, Reach::Active).await?;
             let name =
                 if matches!(self.engine.rights(), Rights::Full) { collection } else { route.collection.name.as_str() };
-            let (index, _) = self.control.change_meta(&command(&route, name.to_owned())?).await?;
+            let command = command(&route, name.to_owned())?;
+            let _reserved = self.engine.reserve_for_settings(&command)?;
+            let (index, _) = self.control.change_meta(&command).await?;
             self.control.reconcile_all_nodes().await?;
             Ok::<_, Error>((route, index))
         });

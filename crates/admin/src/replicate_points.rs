@@ -25,7 +25,7 @@ use quiver_runtime::task;
 
 use crate::{Admin, EngineError, Error};
 
-/// Points per page that is read and written.
+/// Points per page that is read and written. Pages become shorter if one does not fit into the memory.
 const PAGE_POINTS_MAX: usize = 256;
 /// Concurrent copies on one node: each writes as fast as it can.
 pub(crate) const COPIES_MAX: usize = 4;
@@ -86,18 +86,26 @@ impl Admin {
 
     /// The number of points that were written to the target, including those it had, and the outcome.
     async fn copy_points(&self, name: &str, created_index: u64, copy: &PointCopy) -> (u64, Result<(), Error>) {
-        let (mut copied, mut offset) = (0, None);
+        let (mut copied, mut offset, mut limit) = (0, None, PAGE_POINTS_MAX);
         loop {
             // Each page is charged like a request, because its payloads are parsed.
             let account = self.engine.memory().budget().open();
             account.start(0);
-            match account.run_future(std::pin::pin!(self.copy_page(name, created_index, copy, offset))).await {
+            match account
+                .run_future(std::pin::pin!(self.copy_page(name, created_index, copy, (offset.clone(), limit))))
+                .await
+            {
                 Ok((count, next)) => {
                     copied += count;
                     offset = next;
                     if offset.is_none() {
                         return (copied, Ok(()));
                     }
+                }
+                Err(Error::Engine(EngineError::AnswerTooLarge { .. } | EngineError::RequestTooLarge { .. }))
+                    if limit > 1 =>
+                {
+                    limit /= 4
                 }
                 Err(error) => return (copied, Err(error)),
             }
@@ -110,7 +118,7 @@ impl Admin {
         name: &str,
         created_index: u64,
         copy: &PointCopy,
-        offset: Option<PointId>,
+        (offset, limit): (Option<PointId>, usize),
     ) -> Result<(u64, Option<PointId>), Error> {
         let _call = self.control.begin_request()?;
         let checked = |route: CollectionRoute| match route.collection.created_index == created_index {
@@ -119,7 +127,7 @@ impl Admin {
         };
         let request = ScrollRequest {
             offset,
-            limit: PAGE_POINTS_MAX,
+            limit,
             filter: copy.filter.clone(),
             order_by: None,
             with_payload: PayloadSelector::All,

@@ -70,6 +70,14 @@ impl Admin {
             let what = format!("more than {SHARD_KEYS_MAX} shard keys in one collection");
             return Err(EngineError::Unimplemented { what }.into());
         }
+        let command = MetaCommand::CreateShardKey {
+            collection: collection.to_owned(),
+            key: key.clone(),
+            shard_count,
+            replication_factor,
+            placement: placement.clone(),
+        };
+        let _reserved = self.engine.reserve_for_settings(&command)?;
         // The keys of a large collection cost nothing until they are used.
         let count = current.shards.len() + cold.map_or(0, |cold| cold.totals().shards as usize);
         if (is_cold && placement.is_empty()) || count + wanted > SHARDS_PER_COLLECTION_MAX as usize {
@@ -86,13 +94,6 @@ impl Admin {
             };
             return with_deadline(deadline, what, created).await;
         }
-        let command = MetaCommand::CreateShardKey {
-            collection: collection.to_owned(),
-            key,
-            shard_count,
-            replication_factor,
-            placement,
-        };
         self.change_shard_keys(what, command, deadline).await?;
         self.engine.warn_of_too_few_nodes(replication_factor.unwrap_or(1));
         Ok(())

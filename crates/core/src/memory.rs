@@ -39,7 +39,7 @@ pub struct Memory {
     /// It is locked briefly.
     turns: Mutex<Vec<Turn>>,
     /// There is one for each [`MemoryUse`].
-    queues: [Arc<Queue>; 2],
+    queues: [Arc<Queue>; 3],
 }
 
 impl Memory {
@@ -168,12 +168,17 @@ impl Memory {
     /// Waits until a shard may apply a change that can take hundreds of megabytes. One shard at a time may do so for each gibibyte of the
     /// limit, in the order in which they have asked.
     pub fn wait_for_turn(&self, usage: MemoryUse) -> ApplyTurn {
-        let (queue, turn_count) = (&self.queues[usage as usize], (self.limit_bytes() >> 30).max(1));
-        let mut counts = queue.counts.lock();
-        let earlier = counts.begun;
-        counts.begun += 1;
-        queue.has_ended.wait_while(&mut counts, |counts| earlier >= counts.ended + turn_count);
-        ApplyTurn(Arc::clone(queue))
+        self.queues[usage as usize].wait_for(1, (self.limit_bytes() >> 30).max(1))
+    }
+
+    /// Like [`Memory::wait_for_turn`], for commands that take `bytes` once they are decoded. Those of moderate size share a 16th of the
+    /// memory, so that a slow one does not hold up the others.
+    pub fn wait_for_commands(&self, bytes: u64) -> ApplyTurn {
+        let shared_bytes = self.limit_bytes() / 16;
+        match bytes <= shared_bytes / 4 {
+            true => self.queues[SHARED_QUEUE].wait_for(bytes, shared_bytes),
+            false => self.wait_for_turn(MemoryUse::Commands),
+        }
     }
 
     /// One part in `parts` of the limit, but at most `bytes_max`.
@@ -226,7 +231,13 @@ pub enum MemoryUse {
 
 /// The right to apply a large change, until this is dropped.
 #[derive(Debug)]
-pub struct ApplyTurn(Arc<Queue>);
+pub struct ApplyTurn {
+    queue: Arc<Queue>,
+    weight: u64,
+}
+
+/// The queue of [`Memory::wait_for_commands`] follows those of each [`MemoryUse`].
+const SHARED_QUEUE: usize = 2;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -234,6 +245,18 @@ struct Queue {
     has_ended: Condvar,
 }
 
+impl Queue {
+    /// Waits until the turns before this one leave `weight` of the `capacity` free.
+    fn wait_for(self: &Arc<Queue>, weight: u64, capacity: u64) -> ApplyTurn {
+        let mut counts = self.counts.lock();
+        counts.begun += weight;
+        let until = counts.begun;
+        self.has_ended.wait_while(&mut counts, |counts| until > counts.ended + capacity);
+        ApplyTurn { queue: Arc::clone(self), weight }
+    }
+}
+
+/// These are sums of weights.
 #[derive(Debug, Default)]
 struct TurnCounts {
     /// This includes those that wait.
@@ -243,8 +266,8 @@ struct TurnCounts {
 
 impl Drop for ApplyTurn {
     fn drop(&mut self) {
-        self.0.counts.lock().ended += 1;
-        self.0.has_ended.notify_all();
+        self.queue.counts.lock().ended += self.weight;
+        self.queue.has_ended.notify_all();
     }
 }
 
@@ -410,6 +433,20 @@ pub fn trim() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn moderate_commands_wait_only_when_their_share_is_used_up() {
+        let memory = &Memory::new(1 << 30, 90);
+        let (sender, has_begun) = std::sync::mpsc::channel();
+        let _large = memory.wait_for_commands(100 << 20);
+        std::thread::scope(|scope| {
+            let mut turns: Vec<_> = (0..4).map(|_| memory.wait_for_commands(16 << 20)).collect();
+            scope.spawn(move || sender.send(memory.wait_for_commands(1 << 20)));
+            assert!(has_begun.recv_timeout(std::time::Duration::from_millis(100)).is_err());
+            turns.pop();
+            has_begun.recv().unwrap();
+        });
+    }
 
     #[test]
     fn memory_is_short_until_clearly_less_is_in_use() {

@@ -104,6 +104,9 @@ impl<A: ShardRead> EncodedReads<A> {
     }
 }
 
+/// A response between nodes needs a few more bytes than its parts.
+const PARTS_BYTES_MAX: usize = quiver_peer::ANSWER_BYTES_MAX - 1_024;
+
 /// Format version of what follows the parts of an answer.
 const PLANS_FORMAT: u8 = 1;
 
@@ -287,7 +290,10 @@ impl Engine {
         };
         quiver_meter::check_room_for_copy()?;
         let (parts, plans): (Vec<A::Part>, Vec<_>) = made.into_iter().unzip();
-        Ok(encode_parts(&parts, &plans))
+        match encode_parts(&parts, &plans) {
+            bytes if bytes.len() > PARTS_BYTES_MAX => Err(Error::RequestTooLarge { bytes_max: PARTS_BYTES_MAX as u64 }),
+            bytes => Ok(bytes),
+        }
     }
 }
 

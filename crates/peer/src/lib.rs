@@ -44,7 +44,7 @@ use tonic::{Request, Status};
 /// them, and if it did not fit, its group would be stuck.
 const REQUEST_BYTES_MAX: usize = u32::MAX as usize;
 /// Largest answer in bytes.
-const ANSWER_BYTES_MAX: usize = 160 << 20;
+pub const ANSWER_BYTES_MAX: usize = 160 << 20;
 
 /// The cluster's name.
 const CLUSTER_HEADER: &str = "quiver-cluster";

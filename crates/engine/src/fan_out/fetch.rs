@@ -10,7 +10,7 @@ use quiver_control::{ReadKind, ShardRoute};
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
 use quiver_model::datetime::Timestamp;
-use quiver_model::payload::{PayloadForm, ResultPayload, check_room_to_parse};
+use quiver_model::payload::{PayloadForm, ResultPayload, Segment, check_room_to_parse};
 use quiver_model::{Filter, Path, Payload, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
 use quiver_payload::filter::{needs_payload, needs_vectors};
 use quiver_shard::{FoundBy, Moment, NO_VERSION, ReadError, Shard};
@@ -234,9 +234,13 @@ impl Get {
         shard.fetch(&self.ids, found, (&self.with_payload, self.payload_form, &self.with_vectors), stop, show)
     }
 
-    /// Returns the nth of the reads of `points_max` points each that together are this one.
-    pub(super) fn piece(&self, nth: usize, points_max: usize) -> Option<Get> {
-        let ids = self.ids.chunks(points_max).nth(nth)?.into();
+    pub(super) fn point_count(&self) -> usize {
+        self.ids.len()
+    }
+
+    /// Returns the read of at most `points_max` points from the position `first` on, if there are any.
+    pub(super) fn piece(&self, first: usize, points_max: usize) -> Option<Get> {
+        let ids = self.ids.get(first..)?.chunks(points_max).next()?.into();
         let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
         Some(Get { ids, with_payload, with_vectors, filter: self.filter.clone(), ..*self })
     }
@@ -305,12 +309,20 @@ impl Fetch {
     }
 }
 
-/// Returns a selector of the top-level keys that `wanted` and these paths need.
+/// Returns a selector of at least what is `wanted`, and of the top-level keys of these paths.
 pub(crate) fn with_keys<'a>(wanted: &'a PayloadSelector, paths: impl Iterator<Item = &'a Path>) -> PayloadSelector {
     let own = match wanted {
         PayloadSelector::None => &[][..],
         PayloadSelector::Include(own) => own,
-        PayloadSelector::All | PayloadSelector::Exclude(_) => return PayloadSelector::All,
+        PayloadSelector::All => return PayloadSelector::All,
+        PayloadSelector::Exclude(excluded) => {
+            // A path with an index would remove another element when `wanted` is applied again.
+            let needed: BTreeSet<&String> = paths.map(|path| &path.first).collect();
+            let is_unneeded = |path: &&Path| {
+                !needed.contains(&path.first) && !path.rest.iter().any(|step| matches!(step, Segment::Index(_)))
+            };
+            return PayloadSelector::Exclude(excluded.iter().filter(is_unneeded).cloned().collect());
+        }
     };
     let keys: BTreeSet<&String> = own.iter().chain(paths).map(|path| &path.first).collect();
     PayloadSelector::Include(keys.into_iter().map(|key| Path { first: key.clone(), rest: Vec::new() }).collect())

@@ -140,20 +140,29 @@ impl Engine {
     ) -> Result<FetchedPoints, Error> {
         let mut found = FetchedPoints::new(route, Some(&fetch), memory);
         let gets = fetch.per_shard(route, &mut found)?;
-        let points_max = (FETCH_TOGETHER_MAX / gets.len().max(1)).max(1);
+        let (mut first, mut points_max) = (0, (FETCH_TOGETHER_MAX / gets.len().max(1)).max(1));
         let counts_others = route.tenant.is_some();
         let stage = route.context.trace.begin_stage(|| Stage { what: Get::WHAT, counts_others, ..Stage::default() });
         let (mut told, mut shards) = (usize::from(stage.is_some()), Vec::new());
-        for round in 0.. {
+        loop {
             let next = |(place, get): &(usize, Get)| {
-                Some(ShardReads { place: *place, reads: vec![Arc::new(get.piece(round, points_max)?)] })
+                Some(ShardReads { place: *place, reads: vec![Arc::new(get.piece(first, points_max)?)] })
             };
             let asked: Vec<ShardReads<Get>> = gets.iter().filter_map(next).collect();
             if asked.is_empty() {
                 break;
             }
             let places: Vec<usize> = asked.iter().map(|one| one.place).collect();
-            let parts = self.fan_out(route, asked, told, options).await?;
+            let parts = match self.fan_out(route, asked, told, options).await {
+                // The size of the points is not known before another node has found them too large to send at once.
+                Err(Error::RequestTooLarge { .. }) if points_max > 1 && quiver_meter::check().is_ok() => {
+                    let longest = gets.iter().map(|(_, get)| get.point_count().saturating_sub(first)).max();
+                    points_max = points_max.min(longest.unwrap_or(0)).div_ceil(4).max(1);
+                    continue;
+                }
+                parts => parts?,
+            };
+            first += points_max;
             for (place, parts) in places.into_iter().zip(parts) {
                 for (records, answer) in parts {
                     found.add(place, records)?;

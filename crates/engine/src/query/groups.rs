@@ -117,11 +117,16 @@ impl Engine {
             }
             None => HashMap::new(),
         };
+        let (memory, mut used) = (route.context.trace.answer_memory(self.memory()), HashSet::new());
         let groups = groups.into_iter().map(|(id, hits)| {
-            let lookup = point_of(&id).and_then(|point| lookups.get(&point).cloned());
-            Group { id, hits, lookup }
+            let lookup = point_of(&id).and_then(|point| lookups.get(&point));
+            // Many groups may spell the same UUID.
+            if let Some(record) = lookup.filter(|record| !used.insert(&record.id)) {
+                memory.add_answer(record.memory_bytes())?;
+            }
+            Ok(Group { id, hits, lookup: lookup.cloned() })
         });
-        Ok(groups.collect())
+        groups.collect()
     }
 
     /// The groups with their hits.
@@ -147,9 +152,8 @@ impl Engine {
                     continue;
                 }
                 // Otherwise one group that has few points would make it rescore all that the widest prefetches find.
-                let found = if groups.len() == grouping.group_count && rescores(&level) {
-                    let ids: Vec<GroupId> = groups.iter().map(|(id, _)| id.clone()).collect();
-                    Box::pin(self.keyed_within(route, &level, &ids, grouping, options)).await?
+                let found = if !groups.is_empty() && rescores(&level) {
+                    Box::pin(self.keyed_within(route, &level, &Missing::new(&groups, grouping), options)).await?
                 } else {
                     self.keyed(route, &level, take, grouping, options).await?
                 };
@@ -177,7 +181,7 @@ impl Engine {
         // Often there are no others, and all hits would have to be read to find that out.
         let mut is_last = false;
         while groups.len() < grouping.group_count && !is_last {
-            let outside = outside_groups(&grouping.path, &groups);
+            let outside = outside_groups(&grouping.path, groups.iter().map(|(id, _)| id));
             Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(outside)));
             let found = self.keyed(route, &level, take, grouping, options).await?;
             is_last = found.count < take;
@@ -193,7 +197,7 @@ impl Engine {
             if short.is_empty() {
                 return Ok(groups);
             }
-            let inside = in_groups(&grouping.path, &short);
+            let inside = in_groups(&grouping.path, short.iter());
             Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(inside)));
             let found = self.keyed(route, &level, take, grouping, options).await?;
             grouping.fill(&mut groups, &short, &found.hits)?;
@@ -216,49 +220,45 @@ impl Engine {
         self.keys_of(route, level, &hits, grouping, options).await
     }
 
-    /// Like [`Engine::keyed`], for a level that rescores its prefetches. It rescores only the points of these groups.
+    /// Like [`Engine::keyed`], for a level that rescores its prefetches. It rescores only the points that the groups can use.
     async fn keyed_within(
         &self,
         route: &CollectionRoute,
         level: &Level,
-        ids: &[GroupId],
-        grouping: &Grouping,
+        missing: &Missing<'_>,
         options: ReadOptions,
     ) -> Result<Keys, Error> {
+        let grouping = missing.grouping;
         // The scores of a fusion depend on the other points that it gets, and a formula may use them.
         let uses_ranks = matches!(level.core.ranking, Resolved::Formula(_)) && has_fusion(level);
         if is_indexed(route, &grouping.path) && !uses_ranks {
-            let (mut level, inside) = (level.clone(), in_groups(&grouping.path, ids));
+            let (mut level, usable) = (level.clone(), missing.filter());
             for core in level.cores() {
                 let own = core.filter.as_deref().cloned().unwrap_or_default();
-                core.filter = Some(Arc::new(own.merged(inside.clone())));
+                core.filter = Some(Arc::new(own.merged(usable.clone())));
                 quiver_meter::poll()?;
             }
             return self.keyed(route, &level, usize::MAX, grouping, options).await;
         }
         // A filter would read the payloads of the whole collection.
-        let hits = self.hits_within(route, (level, usize::MAX), &ids.iter().collect(), grouping, options).await?;
+        let hits = self.hits_within(route, (level, usize::MAX), missing, options).await?;
         self.keys_of(route, level, &hits, grouping, options).await
     }
 
-    /// Returns those of a level's best hits that are in these groups. Other points are dropped before they would be rescored.
+    /// Returns those of a level's best hits that the groups can use. Other points are dropped before they would be rescored.
     fn hits_within<'a>(
         &'a self,
         route: &'a CollectionRoute,
         (level, limit): (&'a Level, usize),
-        ids: &'a HashSet<&GroupId>,
-        grouping: &'a Grouping,
+        missing: &'a Missing<'_>,
         options: ReadOptions,
     ) -> BoxFuture<'a, Result<Vec<ScoredHit>, Error>> {
         Box::pin(async move {
             if !rescores(level) {
-                let keyed = self.keyed(route, level, limit, grouping, options).await?.hits.into_iter();
-                return Ok(keyed
-                    .filter(|(_, own)| own.iter().any(|id| ids.contains(id)))
-                    .map(|(hit, _)| hit)
-                    .collect());
+                let keyed = self.keyed(route, level, limit, missing.grouping, options).await?.hits.into_iter();
+                return Ok(keyed.filter(|(hit, own)| missing.can_use(hit, own)).map(|(hit, _)| hit).collect());
             }
-            let within = |below: &'a Level| self.hits_within(route, (below, below.core.limit), ids, grouping, options);
+            let within = |below: &'a Level| self.hits_within(route, (below, below.core.limit), missing, options);
             let lists = try_join_all(level.prefetches.iter().map(within)).await?;
             self.rank(route, level, &lists, Page { offset: 0, limit }, options).await
         })
@@ -364,8 +364,8 @@ fn matching(path: &Path, operand: Match) -> Condition {
 }
 
 /// Points whose field has one of these values.
-fn in_groups(path: &Path, ids: &[GroupId]) -> Filter {
-    let (integers, texts, are_all) = values_of(ids.iter());
+fn in_groups<'g>(path: &Path, ids: impl Iterator<Item = &'g GroupId>) -> Filter {
+    let (integers, texts, are_all) = values_of(ids);
     if !are_all {
         return Filter::default();
     }
@@ -374,10 +374,49 @@ fn in_groups(path: &Path, ids: &[GroupId]) -> Filter {
 }
 
 /// All points whose field has a value that is none of these groups', and some others.
-fn outside_groups(path: &Path, groups: &[HitsOfGroup]) -> Filter {
-    let (integers, texts, _) = values_of(groups.iter().map(|(id, _)| id));
+fn outside_groups<'g>(path: &Path, ids: impl Iterator<Item = &'g GroupId>) -> Filter {
+    let (integers, texts, _) = values_of(ids);
     let others = vec![matching(path, Match::ExceptInteger(integers)), matching(path, Match::ExceptKeyword(texts))];
     Filter { must: others, ..Filter::default() }
+}
+
+/// What the groups of a round still lack.
+struct Missing<'a> {
+    grouping: &'a Grouping,
+    full: HashSet<&'a GroupId>,
+    /// The groups that lack hits, or `None` if there is room for new groups too.
+    short: Option<HashSet<&'a GroupId>>,
+    /// The hits of the full groups. They are scored again, so that all groups are in one order.
+    kept: BTreeSet<PointId>,
+}
+
+impl<'a> Missing<'a> {
+    fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping) -> Missing<'a> {
+        let (full, short): (Vec<_>, Vec<_>) = groups.iter().partition(|(_, hits)| hits.len() == grouping.group_size);
+        Missing {
+            grouping,
+            kept: full.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone()).collect(),
+            full: full.into_iter().map(|(id, _)| id).collect(),
+            short: (groups.len() == grouping.group_count).then(|| short.into_iter().map(|(id, _)| id).collect()),
+        }
+    }
+
+    fn can_use(&self, hit: &ScoredHit, groups: &[GroupId]) -> bool {
+        let is_open = |id| self.short.as_ref().map_or_else(|| !self.full.contains(id), |short| short.contains(id));
+        self.kept.contains(&hit.id) || groups.iter().any(is_open)
+    }
+
+    /// Returns a filter that all points pass that the groups can use.
+    fn filter(&self) -> Filter {
+        let open = match &self.short {
+            Some(short) => in_groups(&self.grouping.path, short.iter().copied()),
+            None => outside_groups(&self.grouping.path, self.full.iter().copied()),
+        };
+        Filter {
+            should: vec![Condition::Filter(Box::new(open)), Condition::HasId(self.kept.clone())],
+            ..Filter::default()
+        }
+    }
 }
 
 struct Keys {

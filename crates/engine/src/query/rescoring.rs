@@ -38,6 +38,9 @@ impl ShardRead for FormulaRead {
     type Part = Result<Vec<Rescored>, FormulaError>;
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Self::Part, ReadError> {
+        if self.candidates.is_empty() {
+            return Ok(Ok(Vec::new()));
+        }
         let mut ids: Vec<PointId> = self.candidates.keys().cloned().collect();
         ids.sort_unstable();
         let mut hits = Vec::with_capacity(ids.len());
@@ -67,7 +70,7 @@ pub struct RescoringRead {
 
 impl RescoringRead {
     /// `lists`: the results of the prefetches.
-    pub fn new(formula: &Formula, lists: &[Vec<ScoredHit>], shard_count: usize) -> RescoringRead {
+    pub fn new(formula: &Arc<Formula>, lists: &[Vec<ScoredHit>], shard_count: usize) -> RescoringRead {
         let mut candidates = vec![Candidates::new(); shard_count];
         for (number, list) in lists.iter().enumerate() {
             for hit in list {
@@ -77,7 +80,7 @@ impl RescoringRead {
             }
         }
         let candidates = candidates.into_iter().map(Arc::new).collect();
-        RescoringRead { formula: Arc::new(formula.clone()), candidates }
+        RescoringRead { formula: Arc::clone(formula), candidates }
     }
 }
 
@@ -90,6 +93,7 @@ impl FanOutRead for RescoringRead {
     /// Since the candidates were found, an id may have become another's. Such a point gets 0, whatever it has.
     fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
         let is_own = Expression::Condition(Box::new(Condition::Filter(Box::new(tenant.within(None)))));
+        quiver_meter::check_room_for_copy()?;
         let Formula { expression, defaults } = Arc::unwrap_or_clone(self.formula);
         // A product stops at the first 0.
         let expression = Expression::Mult(vec![is_own, expression]);
@@ -135,7 +139,7 @@ mod tests {
         let hit = |id, place, score| ScoredHit { place, score, ..ScoredHit::by_id(PointId::Num(id)) };
         let lists = [vec![hit(1, 0, 2.0)], vec![hit(2, 1, 3.0), hit(1, 0, 4.0)]];
         let formula = Formula { expression: Expression::Constant(1.0), defaults: Vec::new() };
-        let reads = RescoringRead::per_shard(&Arc::new(RescoringRead::new(&formula, &lists, 2)), 2);
+        let reads = RescoringRead::per_shard(&Arc::new(RescoringRead::new(&Arc::new(formula), &lists, 2)), 2);
         assert!(Arc::ptr_eq(&reads[0].formula, &reads[1].formula));
         let scores =
             |place: usize, id: u64| -> Vec<Option<f32>> { reads[place].candidates[&PointId::Num(id)].clone().into() };

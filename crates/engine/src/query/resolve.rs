@@ -85,7 +85,7 @@ pub enum Resolved {
     OrderBy(OrderBy),
     Fusion(Fusion),
     Sample,
-    Formula(Formula),
+    Formula(Arc<Formula>),
     Text {
         key: Path,
         /// What the statistics are for. The shards need these only.
@@ -301,7 +301,7 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
             }
             Ranking::Fusion(fusion) => Resolved::Fusion(fusion),
             Ranking::Sample => Resolved::Sample,
-            Ranking::Formula(formula) => Resolved::Formula(formula),
+            Ranking::Formula(formula) => Resolved::Formula(Arc::new(formula)),
             Ranking::Rerank(rerank) => Resolved::Rerank(rerank),
             Ranking::Nearest(target) => Resolved::Nearest(self.checked(target, using)?),
             Ranking::Mmr { target, mmr } => Resolved::Mmr { query: self.checked(target, using)?, mmr },

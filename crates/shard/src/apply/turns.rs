@@ -27,7 +27,7 @@ impl Applier {
         };
         let bytes = entries.iter().filter_map(|entry| entry.command).filter(is_large).map(expanding_bytes).max();
         let Some((bytes, memory)) = bytes.and_then(|bytes| Some((bytes, self.memory()?))) else { return apply() };
-        let _turn = memory.wait_for_turn(MemoryUse::Commands);
+        let _turn = memory.wait_for_commands((bytes * DECODED_PER_ENCODED) as u64);
         let applied = apply();
         release(&memory, bytes * DECODED_PER_ENCODED);
         applied

@@ -386,11 +386,14 @@ impl Reader {
     ) -> Result<(), ReadError> {
         let texts = self.state.text_fields();
         let filter = |condition: &&Condition| Filter { must: vec![(*condition).clone()], ..Filter::default() };
-        let filters: Vec<Filter> = conditions.iter().map(filter).collect();
-        let prepared = filters.iter().map(|filter| CompiledFilter::with_texts(filter, &texts));
+        let filters: Vec<Filter> =
+            conditions.iter().map(|one| stop.poll().map(|()| filter(one))).collect::<Result<_, _>>()?;
         // By address, which is theirs alone while they are borrowed.
-        let prepared: HashMap<*const Condition, CompiledFilter<'_>> =
-            conditions.iter().map(|condition| ptr::from_ref(*condition)).zip(prepared).collect();
+        let mut prepared: HashMap<*const Condition, CompiledFilter<'_>> = HashMap::with_capacity(filters.len());
+        for (condition, filter) in conditions.iter().zip(&filters) {
+            stop.poll()?;
+            prepared.insert(ptr::from_ref(*condition), CompiledFilter::with_texts(filter, &texts));
+        }
         let tested = prepared.values().flat_map(|filter| filter.payload_keys().iter().copied());
         let keys: Option<BTreeSet<&str>> = keys.map(|keys| keys.into_iter().chain(tested).collect());
         let needs_payload = keys.as_ref().is_none_or(|keys| !keys.is_empty());

@@ -237,7 +237,7 @@ async fn a_tenants_prefetched_ids_are_checked_again_at_the_next_level() {
             );
         }
         let formula = Formula { expression: key("n"), defaults: Vec::new() };
-        let read = RescoringRead::new(&formula, &lists, count);
+        let read = RescoringRead::new(&Arc::new(formula), &lists, count);
         let found = service.engine.gather_one(&route, read, READ).await.unwrap().unwrap();
         let scores: Vec<(u64, f32)> = found.iter().map(|hit| (num(hit.id.clone()), hit.score)).collect();
         assert_eq!(scores, [(3, 3.0), (4, 0.0), (2, 0.0), (1, 0.0)]);
