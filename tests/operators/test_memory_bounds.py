@@ -228,6 +228,15 @@ def test_a_formula_parses_only_its_keys(site):
         assert call(node, "POST", f"{POINTS}/query", {"prefetch": {}, "query": {"formula": "price"}})["points"][0]["score"] == 7
 
 
+@pytest.mark.parametrize("kind", ["defaults", "conditions"])
+def test_a_large_formula_is_not_copied_for_its_shards(site, kind):
+    node = create(site, 1, {"tag": 1}, shard_number=8)
+    conditions = {"formula": {"sum": [{"key": "tag", "match": {"value": 1}}] * 80_000}}
+    query = conditions if kind == "conditions" else {"formula": "x", "defaults": {"x": 80_000, "y": [{"a": 1}] * 200_000}}
+    with takes_at_most(node, 320):
+        assert call(node, "POST", f"{POINTS}/query", {"prefetch": {}, "query": query})["points"][0]["score"] == 80_000
+
+
 def test_a_long_selector_on_many_shards(site):
     node = create(site, 500, {"k1": 1, "other": 2}, shard_number=32)
     with takes_at_most(node, 100):

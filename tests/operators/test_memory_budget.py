@@ -5,7 +5,6 @@ import contextlib
 import json
 import socket
 import subprocess
-import time
 
 import grpc
 import h2.connection
@@ -173,29 +172,6 @@ def test_many_small_unread_responses_are_dropped_and_other_clients_are_served(no
             assert len(call(node, "POST", f"{POINTS}/scroll", {})["points"]) == 2
         eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Collections/Get",status="0"}') == 5_000)
         assert node.metric("quiver_request_memory_bytes") > 40 << 20
-
-
-@pytest.mark.parametrize("kind", ["defaults", "conditions"])
-def test_formulas_of_growing_size_are_served_and_then_refused(node, kind):
-    node.write("c", range(1, 20))
-    with pytest.raises(Refused, match=TOO_LARGE):
-        for step in range(20):
-            size = int(20_000 * 1.2**step)
-            defaults = {"formula": "x", "defaults": {"x": 1, "y": [{"a": 1}] * size}}
-            query = defaults if kind == "defaults" else {"formula": {"sum": [{"key": "tag", "match": {"value": 1}}] * size}}
-            eventually_served(node, f"{POINTS}/query", {"prefetch": {"limit": 4}, "query": query})
-
-
-def eventually_served(node, path, body):
-    """Retries as long as the response is 429."""
-    for _ in range(20):
-        try:
-            return call(node, "POST", path, body)
-        except Refused as refusal:
-            if refusal.status != 429:
-                raise
-            time.sleep(0.5)
-    pytest.fail("the response is always 429")
 
 
 def test_groups_that_all_look_up_one_large_point(node):

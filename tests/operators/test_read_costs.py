@@ -13,6 +13,9 @@ from test_rescoring import fill, search
 
 COUNT = 12_000
 ROWS = vectors(COUNT, 1)
+#: Small vectors in memory, and multivectors that are read from the disk to rerank the hits.
+MULTI = {"size": ROWS.shape[1], "distance": "Euclid", "on_disk": True, "multivector_config": {"comparator": "max_sim"}}
+RERANKED = {"vectors": {"small": {"size": 1, "distance": "Euclid"}, "large": MULTI}, "hnsw_config": {"m": 0}}
 
 
 def create(site, rows, distance="Euclid", graph=(8, 32), **more):
@@ -92,35 +95,33 @@ def test_groups_that_cannot_be_filled_cost_few_reads(site):
 @pytest.mark.parametrize("has_index", [False, True])
 def test_a_search_for_more_groups_than_there_are_does_not_rescore_the_full_ones(site, has_index):
     start(node := site.node())
-    config = {"small": {"size": 1, "distance": "Euclid"}, "large": {"size": ROWS.shape[1], "distance": "Euclid", "on_disk": True}}
-    call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": {"m": 0}})
+    call(node, "PUT", "/collections/c", RERANKED)
     if has_index:
         call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "kind", "field_schema": "integer"})
     kinds = [9 if n == 5_000 else n % 4 for n in range(COUNT)]
-    points = [{"id": n, "vector": {"small": [n], "large": row}, "payload": {"kind": kinds[n]}} for n, row in enumerate(ROWS.tolist())]
+    points = [{"id": n, "vector": {"small": [n], "large": [row]}, "payload": {"kind": kinds[n]}} for n, row in enumerate(ROWS.tolist())]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
-    body = {"prefetch": {"query": [0], "using": "small"}, "query": ROWS[5_000].tolist(), "using": "large", "group_by": "kind"}
+    body = {"prefetch": {"query": [0], "using": "small"}, "query": [ROWS[5_000].tolist()], "using": "large", "group_by": "kind"}
     found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
-    assert [len(group["hits"]) for group in found] == [1, 3, 3, 3, 3] and found[0]["id"] == 9 and reads <= 200
+    assert [len(group["hits"]) for group in found] == [1, 3, 3, 3, 3] and found[0]["id"] == 9 and 0 < reads <= 200
 
 
 @pytest.mark.parametrize("has_formula", [False, True])
 def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site, has_formula):
-    """The prefetch has small vectors in memory, and the query has large ones on disk. Each point's partner is far from it."""
+    """Each point's partner is far from it."""
     start(node := site.node())
-    config = {"small": {"size": 1, "distance": "Euclid"}, "large": {"size": ROWS.shape[1], "distance": "Euclid", "on_disk": True}}
-    call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": {"m": 0}})
-    points = [{"id": n, "vector": {"small": [n], "large": row}, "payload": {"pair": n % 6_000}} for n, row in enumerate(ROWS.tolist())]
+    call(node, "PUT", "/collections/c", RERANKED)
+    points = [{"id": n, "vector": {"small": [n], "large": [row]}, "payload": {"pair": n % 6_000}} for n, row in enumerate(ROWS.tolist())]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
-    request = {"prefetch": {"query": [0], "using": "small", "limit": 100}, "query": ROWS[0].tolist(), "using": "large"}
+    request = {"prefetch": {"query": [0], "using": "small", "limit": 100}, "query": [ROWS[0].tolist()], "using": "large"}
     if has_formula:
-        request = {"prefetch": request, "query": {"formula": {"mult": [-1, "$score"]}}}
+        request = {"prefetch": request, "query": {"formula": "$score"}}
     body = request | {"group_by": "pair", "limit": 5, "group_size": 3}
     plan = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S).text
     assert '"plan"' in plan and sum(map(int, re.findall(r'"payloads":(\d+)', plan))) < COUNT
     found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
     assert [sorted(hit["id"] for hit in group["hits"]) for group in found] == [[group["id"], group["id"] + 6_000] for group in found]
-    assert len(found) == 5 and reads <= 200
+    assert len(found) == 5 and 0 < reads <= 200
 
 
 def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
