@@ -185,11 +185,11 @@ impl Engine {
 /// The reads of queries that have no prefetches.
 fn plain_reads(route: &CollectionRoute, plans: Vec<QueryPlan>, has_ids_once: bool) -> Vec<PlainRead> {
     let has_ids_once = has_ids_once && route.collections().iter().any(|one| one.is_custom_sharded());
-    // Several shards would send the payloads of many hits that the merge drops, and one shard those before the offset.
+    // Several shards would send the payloads of many hits that the merge drops.
     let is_one_request = plans.len() == 1 && matches!(*route.shards, [ShardRoute::Remote(_)]);
     let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| {
         let level = LevelRead::new(root.core, page.needed());
-        let level = if is_one_request && page.offset == 0 { level.fetching(&fields) } else { level };
+        let level = if is_one_request { level.fetching(&fields) } else { level };
         PlainRead { level: Arc::new(level), page, fields, has_ids_once }
     });
     reads.collect()
