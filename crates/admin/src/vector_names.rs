@@ -1,7 +1,7 @@
 //! Adds vectors to a collection with points, and drops them. See docs/protocol.md, "Adding and removing named vectors".
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quiver_cluster::MetaCommand;
 use quiver_control::{ReadKind, RunningShard};
@@ -22,6 +22,8 @@ use crate::{Admin, EngineError, Error};
 
 /// How often other nodes are asked whether they have removed a vector's data.
 const WAIT_STEP: Duration = Duration::from_millis(200);
+/// Followers and learners apply a drop later than their leader. After this time, a replica that still lacks it is taken to be stuck.
+const LOGGING_MAX: Duration = Duration::from_secs(30);
 
 impl Admin {
     /// Adds a vector; points can be written with it when this returns. If it exists with the same configuration, nothing
@@ -65,44 +67,42 @@ impl Admin {
                 Ok(_) | Err(EngineError::CollectionNotFound { .. }) => return Ok(()),
                 Err(error) => return Err(error.into()),
             };
+            let logged_by = Instant::now() + LOGGING_MAX;
             for shard in route.local() {
-                self.wait_for_removal(&route, shard).await?;
+                self.wait_for_removal(&route, shard, logged_by).await?;
             }
-            self.wait_for_remote_removal(&route).await
+            self.wait_for_remote_removal(&route, logged_by).await
         };
         acknowledge(operation_id, "removing a vector", removing, options).await
     }
 
     /// Waits until the shard has no data of dropped vectors.
-    async fn wait_for_removal(&self, route: &CollectionRoute, shard: &RunningShard) -> Result<(), Error> {
-        if shard.shard().is_missing_drops(&route.collection.config.dropped_vectors) {
-            return Err(not_removed());
-        }
+    async fn wait_for_removal(
+        &self,
+        route: &CollectionRoute,
+        shard: &RunningShard,
+        logged_by: Instant,
+    ) -> Result<(), Error> {
         let is_over = || {
-            Ok(!shard.shard().has_dropped_bytes()
-                || self.engine.is_deleted(route)
-                || shard.check_not_removed().is_err())
+            Ok(self.engine.is_deleted(route)
+                || shard.check_not_removed().is_err()
+                || Left::in_shard(&shard.shard(), &route.collection.config.dropped_vectors).is_nothing(logged_by)?)
         };
         self.control.wait_for_index_work(shard, is_over).await
     }
 
     /// As [`Admin::wait_for_removal`], for the shards on other nodes.
-    async fn wait_for_remote_removal(&self, route: &CollectionRoute) -> Result<(), Error> {
+    async fn wait_for_remote_removal(&self, route: &CollectionRoute, logged_by: Instant) -> Result<(), Error> {
         while route.local().count() < route.shards.len() && !self.engine.is_deleted(route) {
             let dropped = route.collection.config.dropped_vectors.clone();
-            match self.engine.read_all_shards(route, DroppedLeft { dropped }, ANY_REPLICA).await?.into_iter().max() {
-                None | Some(Left::Nothing) => break,
-                Some(Left::Bytes) => tokio::time::sleep(WAIT_STEP).await,
-                Some(Left::NotLogged) => return Err(not_removed()),
+            let left = self.engine.read_all_shards(route, DroppedLeft { dropped }, ANY_REPLICA).await?;
+            if left.into_iter().max().unwrap_or(Left::Nothing).is_nothing(logged_by)? {
+                break;
             }
+            tokio::time::sleep(WAIT_STEP).await;
         }
         Ok(())
     }
-}
-
-fn not_removed() -> Error {
-    let why = "the vector is dropped, but its data could not be deleted yet: see the server's log".to_owned();
-    EngineError::Unavailable { why }.into()
 }
 
 /// Asks what is left of dropped vectors in a shard.
@@ -119,16 +119,31 @@ pub enum Left {
     NotLogged,
 }
 
+impl Left {
+    fn in_shard(shard: &Shard, dropped: &BTreeMap<VectorName, Incarnation>) -> Left {
+        match (shard.is_missing_drops(dropped), shard.has_dropped_bytes()) {
+            (true, _) => Left::NotLogged,
+            (false, true) => Left::Bytes,
+            (false, false) => Left::Nothing,
+        }
+    }
+
+    /// Returns whether the removal is complete. It fails if the drop has not reached the shard in time.
+    fn is_nothing(self, logged_by: Instant) -> Result<bool, Error> {
+        if self == Left::NotLogged && Instant::now() >= logged_by {
+            let why = "the vector is dropped, but its data could not be deleted yet: see the server's log".to_owned();
+            return Err(EngineError::Unavailable { why }.into());
+        }
+        Ok(self == Left::Nothing)
+    }
+}
+
 impl ShardRead for DroppedLeft {
     const WHAT: &'static str = "removing a vector";
     const KIND: ReadKind = ReadKind::Dropped;
     type Part = Left;
 
     fn part(&self, shard: &Shard, _stop: &Stop) -> Result<Left, ReadError> {
-        Ok(match (shard.is_missing_drops(&self.dropped), shard.has_dropped_bytes()) {
-            (true, _) => Left::NotLogged,
-            (false, true) => Left::Bytes,
-            (false, false) => Left::Nothing,
-        })
+        Ok(Left::in_shard(shard, &self.dropped))
     }
 }
