@@ -64,6 +64,10 @@ const FAMILIES: [&str; 4] = [IDS, PAYLOADS, VECTORS, META];
 /// Vectors of at least this many bytes are stored in blob files, which compactions do not rewrite.
 const BLOB_BYTES_MIN: u64 = 1024;
 
+/// A payload of at least this many bytes gets a blob file of its own, which RocksDB deletes with the payload's key. Compactions and scans
+/// hold one block of each table that they merge, so large payloads in the tables could take all memory.
+const PAYLOAD_FILE_BYTES_MIN: u64 = 4 << 20;
+
 /// Share of the blob files, oldest first, whose live values compactions move to new files. When random points are
 /// updated, 0.1 writes 1.4 bytes per new byte and takes twice the space of the live data; 0.25, RocksDB's default,
 /// writes 2.3 and takes 1.6 times the space. It selects nothing among fewer than ten files; `reclaim` does not depend on it.
@@ -422,6 +426,10 @@ fn schema(settings: &DbSettings, compacts: bool) -> Schema {
             // binary search. The files stay the same.
             let search = "block_based_table_factory={index_block_search_type=kInterpolation}";
             family = family.get_options_from_string(search).unwrap_or(family);
+            family.set_enable_blob_files(true);
+            family.set_min_blob_size(PAYLOAD_FILE_BYTES_MIN);
+            family.set_blob_file_size(1);
+            family.set_blob_compression_type(DBCompressionType::Lz4);
         }
         family.set_disable_auto_compactions(!compacts);
         family.set_level_zero_file_num_compaction_trigger(NEW_TABLES_MAX);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::properties;
 
-use super::VECTORS;
+use super::{PAYLOADS, VECTORS};
 use crate::StorageError;
 use crate::rocks::Rocks;
 
@@ -39,9 +39,13 @@ pub(super) struct BlobFile {
 }
 
 impl BlobFile {
-    /// All that are in use, oldest first.
+    /// Returns the files of the vectors that are in use, oldest first.
     pub(super) fn all(rocks: &Rocks) -> Result<Vec<BlobFile>, StorageError> {
-        let text = rocks.db.property_value_cf(rocks.family(VECTORS), properties::SSTABLES);
+        BlobFile::of_family(rocks, VECTORS)
+    }
+
+    pub(super) fn of_family(rocks: &Rocks, family: &'static str) -> Result<Vec<BlobFile>, StorageError> {
+        let text = rocks.db.property_value_cf(rocks.family(family), properties::SSTABLES);
         let text = text.map_err(|error| rocks.error(&error))?.unwrap_or_default();
         let parse = |line: &str| {
             let field = |name: &str| line.split(' ').skip_while(|word| *word != name).nth(1)?.parse::<u64>().ok();
@@ -114,7 +118,9 @@ pub(super) fn list(directory: &Path) -> BTreeSet<PathBuf> {
 /// Removes the files that were being written during a crash. RocksDB keeps a file without a footer forever, with the deleted vectors in it.
 /// `found` must have been listed before the database was opened, so that it has no file that is being written now.
 pub(super) fn remove_unfinished(rocks: &Rocks, mut found: BTreeSet<PathBuf>) -> Result<(), StorageError> {
-    BlobFile::all(rocks)?.iter().for_each(|used| _ = found.remove(&used.path));
+    for family in [PAYLOADS, VECTORS] {
+        BlobFile::of_family(rocks, family)?.iter().for_each(|used| _ = found.remove(&used.path));
+    }
     for path in found.iter().filter(|path| has_footer(path).is_ok_and(|has_footer| !has_footer)) {
         // After an error, the next start tries again.
         let _ = fs::remove_file(path);

@@ -1,6 +1,6 @@
 //! Fills an empty shard by writing table files and handing them to RocksDB. Unlike batches, these need no memtable, flush or compaction.
 //!
-//! Long vectors stay in these tables until a compaction moves them to blob files.
+//! Long vectors and very large payloads stay in these tables until a compaction moves them to blob files.
 
 use std::fs;
 use std::path::PathBuf;

@@ -104,13 +104,13 @@ impl Store {
     }
 
     fn is_flush_due(&self) -> Result<bool, StorageError> {
-        let mut stored_bytes: u64 = BlobFile::all(&self.rocks)?.iter().map(|file| file.bytes).sum();
-        let mut has_many_entries = false;
+        let (mut stored_bytes, mut has_many_entries) = (0, false);
         for family in POINT_FAMILIES {
             let (tables, handle) = (self.rocks.tables(family)?, self.rocks.family(family));
             let fresh = self.rocks.db.property_int_value_cf(handle, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
             has_many_entries |= fresh.ok().flatten().unwrap_or(0) * FLUSHED_ONE_IN >= tables.entries().max(1);
-            stored_bytes += tables.bytes();
+            let blob_files = BlobFile::of_family(&self.rocks, family)?;
+            stored_bytes += tables.bytes() + blob_files.iter().map(|file| file.bytes).sum::<u64>();
         }
         let has_many_bytes = self.deleted_bytes.load(Ordering::Relaxed) * FLUSHED_ONE_IN >= stored_bytes;
         Ok(stored_bytes >= BYTES_MIN && (has_many_entries || has_many_bytes))

@@ -125,6 +125,25 @@ fn deleted_points_free_their_space_also_after_a_restart() {
 }
 
 #[test]
+fn very_large_payloads_stay_out_of_the_tables_and_are_deleted_with_their_points() {
+    let (fixture, mut random) = (Fixture::new(), fastrand::Rng::with_seed(1));
+    let texts: Vec<String> = (0..3).map(|_| (0..5 << 20).map(|_| random.alphanumeric()).collect()).collect();
+    let payload = |number: u64| Payload(json!({"text": texts[number as usize]}).as_object().unwrap().clone());
+    fixture.change(1, 0..3, |batch, id, number| {
+        batch.put_head(id, &PointHead { version: 1, vectors_version: 1 });
+        batch.put_payload(id, &payload(number));
+    });
+    fixture.db.flush().unwrap();
+    assert!(fixture.db.store.rocks.tables(PAYLOADS).unwrap().bytes() < 100_000);
+    fixture.delete([1].into_iter());
+    assert_eq!(fixture.settle() >> 20, 10);
+    let fixture = fixture.reopened();
+    let store = fixture.db.shard(ShardId(1));
+    let stored: Vec<_> = store.view().iter_payloads(None).map(Result::unwrap).collect();
+    assert!(stored == [0, 2].map(|number| (PointId::Num(number), payload(number))));
+}
+
+#[test]
 fn overwritten_points_and_removed_payloads_and_vectors_free_their_space() {
     let fixture = Fixture::filled();
     let full = fixture.settle();

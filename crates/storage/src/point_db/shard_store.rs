@@ -282,7 +282,7 @@ impl ShardStore {
         self.store.write(out)
     }
 
-    /// Estimates the size of the shard's flushed data, without the vectors in blob files.
+    /// Estimates the size of the shard's flushed data, without the values in blob files.
     pub fn table_bytes(&self) -> u64 {
         self.store.table_bytes(&[self.prefix])
     }
