@@ -281,6 +281,10 @@ impl Codes {
         self.too_coarse.set(slot);
     }
 
+    pub(in crate::index) fn unmark_too_coarse(&self, slot: Slot) {
+        self.too_coarse.clear(slot);
+    }
+
     /// Whether the slot was marked.
     #[inline]
     pub(in crate::index) fn is_too_coarse(&self, slot: Slot) -> bool {

@@ -4,7 +4,7 @@
 //! the vectors of about 200 candidates from the storage. They are a cache: searches do not need them, and a checkpoint does not have them. A
 //! slot gets its code when it is encoded, or else when it is first a candidate.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use quiver_model::{Metric, Slot};
@@ -26,14 +26,16 @@ pub(super) struct LinkCodes {
     end: AtomicU32,
     /// The files have room for the slots below this one. A thread that chooses links cannot make more, because it holds the lock of a row.
     room: AtomicU32,
+    /// Whether the vectors were evicted when links were last chosen.
+    is_in_use: AtomicBool,
 }
 
 impl LinkCodes {
     pub(super) fn new(dim: usize, metric: Metric, files: &IndexFiles) -> LinkCodes {
         let codes = Codes::new(dim, metric, CodeBits::Four, Some(files));
         codes.arena().segments().keep_on_disk();
-        let (buffer, end, room) = Default::default();
-        LinkCodes { codes, written: LiveBits::new(), buffer, end, room }
+        let (buffer, end, room, is_in_use) = Default::default();
+        LinkCodes { codes, written: LiveBits::new(), buffer, end, room, is_in_use }
     }
 
     /// Notes that a slot has a new vector.
@@ -88,10 +90,14 @@ impl LinkCodes {
 impl DenseRows {
     /// Lets all slots get link codes, also those that were loaded or evicted. The caller holds no lock of a row.
     pub(in crate::index) fn prepare_link_codes(&self) {
-        if let Some(links) = self.link_codes.as_deref().filter(|_| self.is_evicted())
-            && let Some(center) = self.codes().and_then(Codes::center)
-        {
-            links.make_room(center);
+        let Some((links, codes)) = self.link_codes.as_deref().zip(self.codes()) else { return };
+        let center = codes.center().filter(|_| self.is_evicted());
+        let was_in_use = links.is_in_use.swap(center.is_some(), Ordering::Relaxed);
+        let Some(center) = center else { return };
+        links.make_room(center);
+        if !was_in_use {
+            // These slots were marked because single bits had misled them. Four bits usually do not.
+            (0..links.end.load(Ordering::Relaxed)).for_each(|slot| codes.unmark_too_coarse(Slot(slot)));
         }
     }
 

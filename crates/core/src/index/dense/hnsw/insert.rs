@@ -124,14 +124,15 @@ impl<R: Rows> VectorIndex<R> {
         pin: &Pin<'_>,
         scratch: &mut Scratch,
         slot: Slot,
-        found: Option<&[Slot]>,
+        mut found: Option<&[Slot]>,
     ) -> usize {
-        let chosen = self.choose_by_codes(graph, pin, scratch, slot, found);
-        chosen.unwrap_or_else(|_: CodesMislead| {
-            self.rows.mark_too_coarse(slot);
-            let chosen = self.choose_by_codes(graph, pin, scratch, slot, None);
-            chosen.unwrap_or_else(|_| unreachable!("all queries of the slot are exact"))
-        })
+        // The second attempt compares exact vectors, so it fails only if an eviction has removed the mark meanwhile.
+        loop {
+            match self.choose_by_codes(graph, pin, scratch, slot, found.take()) {
+                Ok(level_count) => return level_count,
+                Err(CodesMislead) => self.rows.mark_too_coarse(slot),
+            }
+        }
     }
 
     /// As [`VectorIndex::choose_neighbors`], unless estimated distances are mostly error.
