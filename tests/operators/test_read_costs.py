@@ -1,5 +1,6 @@
 """The number of vectors that a search reads from the disk follows its result."""
 
+import itertools
 import re
 import time
 
@@ -124,6 +125,47 @@ def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site, has_
     assert len(found) == 5 and 0 < reads <= 200
 
 
+@pytest.mark.parametrize(("threshold", "sizes", "reads_max"), [(3.5, [3, 1], 200), (150.5, [3, 3, 3, 1], 1_200)])
+def test_prefetches_are_widened_only_while_their_later_hits_pass_the_threshold(site, threshold, sizes, reads_max):
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", RERANKED)
+    kinds = [150 if n == 150 else min(n // 3, 2) for n in range(COUNT)]
+    padding = [0] * (MULTI["size"] - 1)
+    points = [{"id": n, "vector": {"small": [n], "large": [[n, *padding]]}, "payload": {"kind": kinds[n]}} for n in range(COUNT)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    body = {"prefetch": {"query": [0], "using": "small"}, "query": [[0, *padding]], "using": "large", "group_by": "kind"}
+    body["score_threshold"] = threshold
+    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+    assert [len(group["hits"]) for group in found] == sizes and 0 < reads <= reads_max
+
+
+def test_later_rounds_rescore_only_usable_points_at_any_depth(site):
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", RERANKED)
+    payloads = [{"kind": n % 4, "rare": 1 if n // 2 == 2_500 else None} for n in range(COUNT)]
+    points = [{"id": n, "vector": {"small": [n], "large": [row]}, "payload": payloads[n]} for n, row in enumerate(ROWS.tolist())]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    reranked = {"prefetch": {"query": [0], "using": "small"}, "query": [ROWS[7].tolist()], "using": "large"}
+    fused = {"prefetch": [reranked, {"query": [50], "using": "small"}], "query": {"fusion": "rrf"}}
+    for request, (key, sizes) in itertools.product([reranked, fused], {"kind": [3] * 4, "rare": [2]}.items()):
+        body = request | {"group_by": key, "limit": 5}
+        found, reads = with_reads(node, lambda body=body: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+        assert [len(group["hits"]) for group in found] == sizes and 0 < reads <= 200
+
+
+def test_later_rounds_keep_the_hits_that_wider_prefetches_do_not_return(site):
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "hnsw_config": {"m": 0}})
+    rows = np.random.default_rng(0).standard_normal((30_000, 2)).tolist()
+    points = [{"id": n, "vector": row, "payload": {"kind": n % 4, "rank": n % 7}} for n, row in enumerate(rows)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    sample = {"query": {"sample": "random"}, "limit": 1_000}
+    fused = {"prefetch": [{"query": [0, 0]}, {"query": [0.3, 0]}], "query": {"fusion": "dbsf"}, "score_threshold": 0.7}
+    for prefetch, query in itertools.product([sample, fused], [[1, 1], {"formula": "rank"}]):
+        body = {"prefetch": prefetch, "query": query, "group_by": "kind", "limit": 5}
+        assert [len(group["hits"]) for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [3] * 4
+
+
 def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
     """The first prefetch already has 1,000 hits, and they include those of the second. They are all of one group."""
     start(node := site.node())
@@ -157,6 +199,16 @@ def test_a_graph_of_binary_codes_is_built_without_reading_the_neighbors(site, di
     assert all_reads(node) <= 10 * len(rows)
     sample = range(1_000, 6_000, 25)
     assert sum(search(node, "c", rows[n], limit=1)[0]["id"] != n for n in sample) <= 2
+
+
+def test_binary_codes_are_linked_without_reads_after_their_vectors_have_moved_to_disk(site):
+    rng = np.random.default_rng(3)
+    rows = np.rint(rng.standard_normal((4_000, 32)) @ rng.standard_normal((32, 384)) * 100).astype(int)
+    node = create(site, rows[:3_000], quantization_config={"binary": {}}, on_disk=False)
+    call(node, "PATCH", "/collections/c", {"vectors": {"": {"on_disk": True}}})
+    call(node, "PUT", "/collections/c/points?wait=true", {"batch": {"ids": list(range(3_000, 4_000)), "vectors": rows[3_000:].tolist()}})
+    eventually(lambda: call(node, "GET", "/collections/c")["update_queue"]["length"] == 0)
+    assert 0 < all_reads(node) <= 4 * len(rows)
 
 
 def test_bytes_under_cosine_are_not_held_in_memory(site):

@@ -2,13 +2,14 @@
 //!
 //! A query without prefetches is run with a growing limit until there are enough groups. If its best hits are of few groups, the
 //! others are found by the same query among points with other values. Groups that lack hits are then filled, by a filter on the
-//! field, too. A query with prefetches is repeated with larger limits for these, as long as its groups are not full.
+//! field, too. Queries with prefetches are grouped in [`rounds`].
+
+mod rounds;
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, try_join_all};
 use quiver_core::index::Stop;
 use quiver_meter::Refusal;
 use quiver_model::field_index::FieldIndexKind;
@@ -30,8 +31,6 @@ use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
 
-/// The least limit of each prefetch in each round, because its own limit may leave most groups empty.
-const PREFETCH_LIMITS: [usize; 3] = [100, 1_000, 10_000];
 /// First limit of a query without prefetches.
 const HITS_FIRST: usize = 64;
 /// Factor by which the limit grows.
@@ -39,8 +38,6 @@ const GROWTH: usize = 4;
 /// Hits that are looked through for groups before a filter leaves out the known ones, if there is no index of the field: then it
 /// reads all payloads.
 const HITS_UNFILTERED_MAX: usize = 4_096;
-/// Hits that grouping asks of MMR, which compares each candidate with all picked ones.
-const MMR_HITS_MAX: usize = 1_000;
 /// Points whose groups are read at once. Each read prepares the query's filter, which may be long.
 const KEYS_POINTS_MAX: usize = 16_384;
 
@@ -137,35 +134,11 @@ impl Engine {
         grouping: &Grouping,
         options: ReadOptions,
     ) -> Result<Vec<HitsOfGroup>, Error> {
-        let wanted = grouping.group_count.saturating_mul(grouping.group_size);
-        let is_growing =
-            level.prefetches.is_empty() && !matches!(level.core.ranking, Resolved::Mmr { .. } | Resolved::Sample);
-        if !is_growing {
-            let take = if matches!(level.core.ranking, Resolved::Mmr { .. }) {
-                wanted.saturating_mul(GROWTH).min(MMR_HITS_MAX)
-            } else {
-                usize::MAX
-            };
-            let mut groups: Vec<HitsOfGroup> = Vec::new();
-            for least in PREFETCH_LIMITS {
-                if !widen_prefetches(&mut level, least) && least > PREFETCH_LIMITS[0] {
-                    continue;
-                }
-                // Otherwise one group that has few points would make it rescore all that the widest prefetches find.
-                let found = if !groups.is_empty() && rescores(&level) {
-                    Box::pin(self.keyed_within(route, &level, &Missing::new(&groups, grouping), options)).await?
-                } else {
-                    self.keyed(route, &level, take, grouping, options).await?
-                };
-                groups = grouping.groups(&found.hits)?;
-                if groups.iter().map(|(_, hits)| hits.len()).sum::<usize>() == wanted {
-                    break;
-                }
-            }
-            return Ok(groups);
+        if !level.prefetches.is_empty() || matches!(level.core.ranking, Resolved::Mmr { .. } | Resolved::Sample) {
+            return Box::pin(self.grouped_in_rounds(route, level, grouping, options)).await;
         }
         let unfiltered_max = if is_indexed(route, &grouping.path) { 0 } else { HITS_UNFILTERED_MAX };
-        let mut take = wanted.max(HITS_FIRST);
+        let mut take = grouping.hit_count().max(HITS_FIRST);
         let mut groups = loop {
             let found = self.keyed(route, &level, take, grouping, options).await?;
             let groups = grouping.groups(&found.hits)?;
@@ -220,50 +193,6 @@ impl Engine {
         self.keys_of(route, level, &hits, grouping, options).await
     }
 
-    /// Like [`Engine::keyed`], for a level that rescores its prefetches. It rescores only the points that the groups can use.
-    async fn keyed_within(
-        &self,
-        route: &CollectionRoute,
-        level: &Level,
-        missing: &Missing<'_>,
-        options: ReadOptions,
-    ) -> Result<Keys, Error> {
-        let grouping = missing.grouping;
-        // The scores of a fusion depend on the other points that it gets, and a formula may use them.
-        let uses_ranks = matches!(level.core.ranking, Resolved::Formula(_)) && has_fusion(level);
-        if is_indexed(route, &grouping.path) && !uses_ranks {
-            let (mut level, usable) = (level.clone(), missing.filter());
-            for core in level.cores() {
-                let own = core.filter.as_deref().cloned().unwrap_or_default();
-                core.filter = Some(Arc::new(own.merged(usable.clone())));
-                quiver_meter::poll()?;
-            }
-            return self.keyed(route, &level, usize::MAX, grouping, options).await;
-        }
-        // A filter would read the payloads of the whole collection.
-        let hits = self.hits_within(route, (level, usize::MAX), missing, options).await?;
-        self.keys_of(route, level, &hits, grouping, options).await
-    }
-
-    /// Returns those of a level's best hits that the groups can use. Other points are dropped before they would be rescored.
-    fn hits_within<'a>(
-        &'a self,
-        route: &'a CollectionRoute,
-        (level, limit): (&'a Level, usize),
-        missing: &'a Missing<'_>,
-        options: ReadOptions,
-    ) -> BoxFuture<'a, Result<Vec<ScoredHit>, Error>> {
-        Box::pin(async move {
-            if !rescores(level) {
-                let keyed = self.keyed(route, level, limit, missing.grouping, options).await?.hits.into_iter();
-                return Ok(keyed.filter(|(hit, own)| missing.can_use(hit, own)).map(|(hit, _)| hit).collect());
-            }
-            let within = |below: &'a Level| self.hits_within(route, (below, below.core.limit), missing, options);
-            let lists = try_join_all(level.prefetches.iter().map(within)).await?;
-            self.rank(route, level, &lists, Page { offset: 0, limit }, options).await
-        })
-    }
-
     async fn keys_of(
         &self,
         route: &CollectionRoute,
@@ -305,32 +234,8 @@ fn is_indexed(route: &CollectionRoute, path: &Path) -> bool {
     }
 }
 
-/// Whether a level gives each hit of its prefetches a new score that does not depend on the other hits.
-fn rescores(level: &Level) -> bool {
-    !level.prefetches.is_empty()
-        && matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
-}
-
-fn has_fusion(level: &Level) -> bool {
-    matches!(level.core.ranking, Resolved::Fusion(_)) || level.prefetches.iter().any(has_fusion)
-}
-
 fn has_rerank(level: &QueryLevel) -> bool {
     matches!(level.ranking, Ranking::Rerank(_)) || level.prefetch.iter().any(has_rerank)
-}
-
-/// Raises the limits of all prefetches below a level to `least`. Returns whether one was lower.
-fn widen_prefetches(level: &mut Level, least: usize) -> bool {
-    let mut is_changed = false;
-    for prefetch in &mut level.prefetches {
-        let is_mmr = matches!(prefetch.core.ranking, Resolved::Mmr { .. });
-        let own = if is_mmr { least.min(MMR_HITS_MAX) } else { least };
-        if prefetch.core.limit < own {
-            (Arc::make_mut(&mut prefetch.core).limit, is_changed) = (own, true);
-        }
-        is_changed |= widen_prefetches(prefetch, least);
-    }
-    is_changed
 }
 
 /// The group's id as a point's id, if it is one.
@@ -380,45 +285,6 @@ fn outside_groups<'g>(path: &Path, ids: impl Iterator<Item = &'g GroupId>) -> Fi
     Filter { must: others, ..Filter::default() }
 }
 
-/// What the groups of a round still lack.
-struct Missing<'a> {
-    grouping: &'a Grouping,
-    full: HashSet<&'a GroupId>,
-    /// The groups that lack hits, or `None` if there is room for new groups too.
-    short: Option<HashSet<&'a GroupId>>,
-    /// The hits of the full groups. They are scored again, so that all groups are in one order.
-    kept: BTreeSet<PointId>,
-}
-
-impl<'a> Missing<'a> {
-    fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping) -> Missing<'a> {
-        let (full, short): (Vec<_>, Vec<_>) = groups.iter().partition(|(_, hits)| hits.len() == grouping.group_size);
-        Missing {
-            grouping,
-            kept: full.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone()).collect(),
-            full: full.into_iter().map(|(id, _)| id).collect(),
-            short: (groups.len() == grouping.group_count).then(|| short.into_iter().map(|(id, _)| id).collect()),
-        }
-    }
-
-    fn can_use(&self, hit: &ScoredHit, groups: &[GroupId]) -> bool {
-        let is_open = |id| self.short.as_ref().map_or_else(|| !self.full.contains(id), |short| short.contains(id));
-        self.kept.contains(&hit.id) || groups.iter().any(is_open)
-    }
-
-    /// Returns a filter that all points pass that the groups can use.
-    fn filter(&self) -> Filter {
-        let open = match &self.short {
-            Some(short) => in_groups(&self.grouping.path, short.iter().copied()),
-            None => outside_groups(&self.grouping.path, self.full.iter().copied()),
-        };
-        Filter {
-            should: vec![Condition::Filter(Box::new(open)), Condition::HasId(self.kept.clone())],
-            ..Filter::default()
-        }
-    }
-}
-
 struct Keys {
     hits: Keyed,
     /// Number of hits, including those without a group.
@@ -432,6 +298,11 @@ struct Grouping {
 }
 
 impl Grouping {
+    /// Returns the number of hits if all groups are full.
+    fn hit_count(&self) -> usize {
+        self.group_count.saturating_mul(self.group_size)
+    }
+
     /// The groups of `hits` in the order of their best hits.
     fn groups(&self, hits: &Keyed) -> Result<Vec<HitsOfGroup>, Refusal> {
         let mut places: HashMap<&GroupId, usize> = HashMap::new();

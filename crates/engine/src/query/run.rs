@@ -59,15 +59,27 @@ impl Engine {
                 return self.gather_one(route, read, options).await;
             }
             let lists = self.run_prefetches(route, level, options).await?;
-            let mut hits = self.rank(route, level, &lists, page, options).await?;
-            if level.with_prefetch_scores && !lists.is_empty() {
-                // Each hit gets an entry for each prefetch, which may be far more than the prefetches have found.
-                let bytes = prefetch_scores::bytes(hits.len(), lists.len());
-                route.context.trace.answer_memory(self.memory()).add_answer(bytes)?;
-                prefetch_scores::attach(&mut hits, &level.prefetches, &lists);
-            }
-            Ok(hits)
+            self.rank_prefetched(route, level, &lists, page, options).await
         })
+    }
+
+    /// Like [`Engine::rank`], and adds the scores of the prefetches if they were asked for.
+    pub(super) async fn rank_prefetched(
+        &self,
+        route: &CollectionRoute,
+        level: &Level,
+        lists: &[Vec<ScoredHit>],
+        page: Page,
+        options: ReadOptions,
+    ) -> Result<Vec<ScoredHit>, Error> {
+        let mut hits = self.rank(route, level, lists, page, options).await?;
+        if level.with_prefetch_scores && !lists.is_empty() {
+            // Each hit gets an entry for each prefetch, which may be far more than the prefetches have found.
+            let bytes = prefetch_scores::bytes(hits.len(), lists.len());
+            route.context.trace.answer_memory(self.memory()).add_answer(bytes)?;
+            prefetch_scores::attach(&mut hits, &level.prefetches, lists);
+        }
+        Ok(hits)
     }
 
     /// The best hits of a level that one read does not answer. `lists`: the results of its prefetches.
