@@ -23,7 +23,7 @@ use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, MultiVector, NamedVectors, Point, PointId, PointOp, PointSelector,
     Vector, VectorParams,
 };
-use quiver_payload::filter::{needs_vectors, text_word_count, word_count};
+use quiver_payload::filter::{has_text_conditions, needs_vectors, payload_keys, text_word_count, word_count};
 use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_command, encode_command_with_texts};
 
 use crate::Error;
@@ -99,6 +99,18 @@ pub(crate) fn check_room_for_logged_words(filter: Option<&Filter>, texts: &TextI
     check_room_for_words(filter, Concurrency { shards: copies, threads: copies }).map_err(from_write)
 }
 
+/// Returns the text indexes on which the meaning of these filters may depend. Others would only enlarge the log entry with their stopwords.
+pub(crate) fn text_indexes_for<'a>(
+    config: &CollectionConfig,
+    filters: impl IntoIterator<Item = &'a Filter>,
+) -> TextIndexes {
+    let keys: HashSet<&str> =
+        filters.into_iter().filter(|filter| has_text_conditions(filter)).flat_map(payload_keys).collect();
+    let mut texts = if keys.is_empty() { TextIndexes::new() } else { config.text_indexes() };
+    texts.retain(|(path, _)| keys.contains(path.first.as_str()));
+    texts
+}
+
 /// Checks the vectors of all points, and names them for the log.
 fn check_each<'a>(
     config: &CollectionConfig,
@@ -129,7 +141,7 @@ pub struct WritePlan {
 impl WritePlan {
     /// Checks `op` against the collection's vectors and splits it over `shard_count` shards.
     pub fn new(config: &CollectionConfig, shard_count: usize, op: PointOp) -> Result<WritePlan, Error> {
-        let texts = config.text_indexes();
+        let texts = text_indexes_for(config, op.filter());
         check_room_for_logged_words(op.filter(), &texts)?;
         let mut plan = WritePlan { tests_vectors: op.filter().is_some_and(needs_vectors), ..WritePlan::default() };
         match op {

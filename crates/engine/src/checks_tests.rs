@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use quiver_model::collection::SparseVectorParams;
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
 use quiver_model::filter::{FieldCondition, Match, Predicate};
 use quiver_model::{Payload, SparseVector, VectorsConfig};
 use serde_json::json;
@@ -40,6 +41,25 @@ fn points_of(op: &PointOp) -> &[Point] {
         PointOp::Upsert { points, .. } => points,
         other => panic!("not an upsert: {other:?}"),
     }
+}
+
+#[test]
+fn an_entry_has_only_the_text_indexes_that_its_filter_may_use() {
+    let mut config = vectors(&[]);
+    let kind = FieldIndexKind::Text(TextParams::default());
+    let schema = FieldIndexSchema { kind, is_object: false, placement: Default::default() };
+    config.field_indexes.extend(["body", "parts[].text", "title"].map(|key| (key.parse().unwrap(), schema.clone())));
+    let about = |key: &str, operand| {
+        Condition::Field(FieldCondition { key: key.parse().unwrap(), predicates: vec![Predicate::Match(operand)] })
+    };
+    let all = |must| Filter { must, ..Filter::default() };
+    let paths =
+        |must| text_indexes_for(&config, [&all(must)]).iter().map(|(path, _)| path.to_string()).collect::<Vec<_>>();
+    let word = || Match::Text("a".to_owned());
+    let nested =
+        Condition::Nested { key: "parts".parse().unwrap(), filter: Box::new(all(vec![about("text", word())])) };
+    assert_eq!(paths(vec![about("title", word()), nested]), ["parts[].text", "title"]);
+    assert!(paths(vec![about("title", Match::Keyword("a".to_owned()))]).is_empty());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use quiver_model::{CollectionConfig, Condition, Filter, PointOp};
 use quiver_payload::filter::needs_vectors;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
-use crate::checks::{WritePlan, check_room_for_logged_words};
+use crate::checks::{WritePlan, check_room_for_logged_words, text_indexes_for};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error};
 
@@ -50,12 +50,13 @@ fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Preconditio
         let base = shard.map_or(0, |shard| shard.index_base(&route.collection, true));
         *version = version.checked_sub(base).unwrap_or(NO_VERSION);
     }
-    let texts = route.collection.config.text_indexes();
+    let within = route.tenant.as_ref().map(|tenant| tenant.filter().clone());
+    let filter = if let Precondition::Present { filter, .. } = &precondition { filter.as_ref() } else { None };
+    let texts = text_indexes_for(&route.collection.config, filter.into_iter().chain(&within));
     if let Precondition::Present { filter: Some(filter), .. } = &mut precondition {
         check_room_for_logged_words(Some(filter), &texts)?;
         quiver_shard::translate_for_log(filter, &texts);
     }
-    let within = route.tenant.as_ref().map(|tenant| tenant.filter().clone());
     Ok(OnlyIf { id: id.clone(), precondition, within, texts })
 }
 

@@ -63,6 +63,11 @@ impl TextFields {
             && pairs.all(|(ours, theirs)| ours.path == theirs.path && ours.kind == theirs.kind)
     }
 
+    /// Returns those that are below one of these top-level keys.
+    pub fn below(&self, keys: &BTreeSet<&str>) -> TextFields {
+        TextFields::new(self.0.values().filter(|spec| keys.contains(spec.path.first.as_str())).cloned())
+    }
+
     fn of(&self, path: &Path) -> Option<&FieldSpec> {
         self.0.get(path).map(AsRef::as_ref)
     }
@@ -179,7 +184,8 @@ pub fn needs_vectors(filter: &Filter) -> bool {
     point_conditions(filter).any(|condition| matches!(condition, Condition::HasVector(_)))
 }
 
-fn payload_keys(filter: &Filter) -> BTreeSet<&str> {
+/// Returns the top-level keys of the payload that the conditions read.
+pub fn payload_keys(filter: &Filter) -> BTreeSet<&str> {
     let mut keys = BTreeSet::new();
     for condition in point_conditions(filter) {
         match condition {

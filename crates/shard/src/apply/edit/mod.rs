@@ -487,8 +487,8 @@ impl<'a> Edit<'a> {
         }
         // The shard's own text indexes can be used if they are equivalent to those of the entry, give the filter the meaning that
         // it has in the log, and are not replaced meanwhile.
-        let texts = self.state.text_fields();
-        if texts.is_equivalent(&self.texts) && for_log(filter, &texts).is_none() {
+        let (texts, keys) = (self.state.text_fields(), condition.payload_keys());
+        if texts.below(keys).is_equivalent(&self.texts.below(keys)) && for_log(filter, &texts).is_none() {
             let matching = self.matching_by_indexes(filter, &condition)?;
             if Arc::ptr_eq(&texts, &self.state.text_fields()) {
                 return Ok(matching);
