@@ -262,6 +262,14 @@ def test_a_highlight_keeps_only_its_field(site, selector, payload):
     assert [("highlight" in hit, hit.get("payload")) for hit in hits["points"]] == [(True, payload)] * 20
 
 
+def test_a_highlight_of_many_conditions_that_match_everywhere(site):
+    node, condition = create(site, 1, {"text": "a " * 130_000}), {"key": "text", "match": {"substring": "a"}}
+    (one,) = query_all(node, [{"filter": {"should": [condition]}, "highlight": {}}])
+    with takes_at_most(node, 60):
+        assert query_all(node, [{"filter": {"should": [condition] * 30}, "highlight": {}}]) == [one]
+    assert one[0]["highlight"]["matches"]
+
+
 def test_a_payload_does_not_grow_without_a_limit(site):
     node = create(site)
     for key in "abcd":

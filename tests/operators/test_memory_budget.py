@@ -3,13 +3,15 @@
 import concurrent.futures
 import contextlib
 import json
+import re
 import socket
 import subprocess
 
 import grpc
 import h2.connection
+import numpy as np
 import pytest
-from deployment import WAIT_S, eventually, kill, start
+from deployment import WAIT_S, connect_nodes, eventually, kill, start, wait_for_voters
 from qdrant_client import grpc as pb
 from rest_calls import Refused, call
 from test_memory_bounds import POINTS, count, status_mib
@@ -19,10 +21,9 @@ OBJECTS = [{"a": 1}] * 1_000
 TOO_LARGE = "needs more memory than the [0-9]+ MiB"
 
 
-@pytest.fixture
-def node(site):
-    """Yields a node that takes LIMIT_MIB for the memory of its machine."""
-    node, unshare = site.node(), "unshare --map-root-user --mount"
+def limited(node):
+    """Makes a node take LIMIT_MIB for the memory of its machine."""
+    unshare = "unshare --map-root-user --mount"
     if subprocess.run(f"{unshare} true", shell=True).returncode:
         pytest.skip("mount namespaces cannot be created")
     (meminfo := node.scratch / "meminfo").write_text(f"MemTotal: {LIMIT_MIB << 10} kB\n")
@@ -30,6 +31,12 @@ def node(site):
     node.binary = node.scratch / "limited"
     node.binary.write_text(script)
     node.binary.chmod(0o755)
+    return node
+
+
+@pytest.fixture
+def node(site):
+    node = limited(site.node())
     start(node)
     sparse = {"words": {"modifier": "idf"}}
     call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "sparse_vectors": sparse, "shard_number": 2})
@@ -80,6 +87,8 @@ BODIES = {
     ),
     "steps of a key": lambda: ("POST", "/count", {"filter": {"must": {"is_empty": {"key": "a" + ".a" * 8_000_000}}}}),
     "steps of a path": lambda: ("POST", "/scroll", {"with_payload": ["a" + ".a" * 8_000_000]}),
+    "steps of a field to group by": lambda: ("POST", "/query/groups", {"group_by": "a" + ".a" * 1_700_000}),
+    "steps of a field to order by": lambda: ("POST", "/scroll", {"order_by": "a" + ".a" * 2_500_000}),
     "filter above nested prefetches": lambda: (
         "POST",
         "/query",
@@ -125,6 +134,29 @@ def test_a_stored_vector_that_is_named_too_often(node):
     call(node, "PUT", "/collections/wide/points?wait=true", {"points": [{"id": 1, "vector": [1] * 1_536}]})
     for times in (30_000, 100_000):
         refuses(node, "/collections/wide/points/query", {"query": {"recommend": {"positive": [1] * times, "strategy": "best_score"}}})
+
+
+def test_a_tool_call_whose_result_is_too_large_to_parse(node):
+    for first in range(1, 600, 50):
+        call(node, "PUT", POINTS, upsert(first, 50))
+
+    def fetch(point_count):
+        params = {"name": "fetch", "arguments": {"collection": "c", "ids": list(range(1, 1 + point_count))}}
+        return call(node, "POST", "/mcp", {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params})
+
+    assert [passage["payload"] for passage in fetch(50)["structuredContent"]["passages"]] == [{"items": OBJECTS}] * 50
+    assert re.search(TOO_LARGE, fetch(600)["content"][0]["text"])
+
+
+def test_a_multivector_query_with_very_many_rows(node):
+    vectors = {"size": 8, "distance": "Cosine", "multivector_config": {"comparator": "max_sim"}}
+    call(node, "PUT", "/collections/m", {"vectors": vectors})
+    rows = np.random.default_rng(0).integers(-99, 99, (10_000, 32, 8))
+    for first in range(0, len(rows), 1_000):
+        batch = {"ids": list(range(first, first + 1_000)), "vectors": rows[first : first + 1_000].tolist()}
+        call(node, "PUT", "/collections/m/points", {"batch": batch})
+    eventually(lambda: call(node, "GET", "/collections/m")["indexed_vectors_count"] == len(rows))
+    refuses(node, "/collections/m/points/query", {"query": [[1] * 8] * 125_000, "params": {"hnsw_ef": 2_048}})
 
 
 def test_too_many_hits_with_long_ids(node):
@@ -312,3 +344,15 @@ def test_the_metadata_of_all_collections_is_limited(node):
             call(node, method, f"/collections/{name}", body)
     call(node, "PATCH", "/collections/c", {"metadata": {"items": None}})
     call(node, "PUT", "/collections/other", config)
+
+
+def test_the_reads_of_one_request_do_not_refuse_each_other_on_another_node(site):
+    """The other node has room for the filter in only some of its shards at a time."""
+    first, other = nodes = connect_nodes([site.node(), limited(site.node())])
+    start(*nodes)
+    wait_for_voters(nodes)
+    call(first, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "sharding_method": "custom"})
+    key = {"shard_key": "a", "shards_number": 6, "replication_factor": 1, "placement": [other.peer_id()]}
+    call(first, "PUT", "/collections/c/shards", key)
+    first.write("c", range(20), "a", {"tag": 1})
+    assert count(first, {"should": [{}] * 500_000}) == 20

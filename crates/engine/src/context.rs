@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use quiver_model::payload::PayloadForm;
+use tokio::sync::RwLock;
 
 use crate::pool::{Admission, Lane};
 use crate::route::CollectionRoute;
@@ -31,6 +32,8 @@ pub struct RequestContext {
     pub(crate) began: Instant,
     /// The form in which whole payloads are fetched.
     pub(crate) payload_form: PayloadForm,
+    /// Its reads on other nodes share this lock. One that has to run alone holds it exclusively.
+    pub(crate) remote_reads: Arc<RwLock<()>>,
 }
 
 impl RequestContext {
@@ -45,6 +48,7 @@ impl RequestContext {
             dry_run: None,
             began: Instant::now(),
             payload_form: PayloadForm::Parsed,
+            remote_reads: Arc::default(),
         }
     }
 }

@@ -29,6 +29,7 @@ use crate::explain::{PartPlan, STAGES_MAX};
 use crate::fan_out::{MadePart, ShardRead, make_part};
 use crate::polled::{DecodeError, take_polled};
 use crate::pool::{Admission, Lane};
+use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, with_deadline};
 
 /// Why a replica did not answer a read.
@@ -47,6 +48,8 @@ pub enum ReadFailure {
     /// The read needs more than these bytes of memory. Another replica may have them. Earlier releases cannot decode this, so they ask
     /// another replica too.
     TooLarge(u64),
+    /// Other reads leave too little memory for this one. Earlier releases cannot decode this either.
+    LacksMemory,
 }
 
 /// The answers, and the log index that the replica had applied.
@@ -73,6 +76,7 @@ impl From<Error> for ReadFailure {
             Error::NoFacetIndex { key } => ReadFailure::NoFacetIndex(key),
             Error::NoScoringIndex { key } => ReadFailure::NoScoringIndex(key),
             Error::FieldBuilding { key } => ReadFailure::FieldBuilding(key),
+            Error::Overloaded(Overload::Answers) => ReadFailure::LacksMemory,
             Error::Overloaded(_) => ReadFailure::Overloaded,
             Error::RequestTooLarge { bytes_max } => ReadFailure::TooLarge(bytes_max),
             other => ReadFailure::TryAnother(other.to_string()),
@@ -121,8 +125,27 @@ enum ReplicaFailure {
 }
 
 impl Engine {
+    /// Reads a remote shard of a route. If its node lacks the memory, the read is repeated while the request has no other one in flight.
+    /// Otherwise the reads of one request could refuse each other at every retry.
+    pub(crate) async fn read_remote_of_route<A: ShardRead>(
+        &self,
+        (route, shard): (&CollectionRoute, &RemoteShard),
+        asked: &EncodedReads<A>,
+        options: ReadOptions,
+    ) -> Result<(NodeId, Vec<MadePart<A>>), Error> {
+        let read = || self.read_remote_after_barrier((route.collection_of(shard.id), shard), asked, options);
+        let together = route.context.remote_reads.read().await;
+        match read().await {
+            Err(Error::Overloaded(Overload::Answers)) => quiver_meter::check()?,
+            outcome => return outcome,
+        }
+        drop(together);
+        let _alone = route.context.remote_reads.write().await;
+        Box::pin(read()).await
+    }
+
     /// Like [`Engine::read_remote`], for a route that may have come from `Engine::lazy_barrier`.
-    pub(crate) async fn read_remote_after_barrier<A: ShardRead>(
+    async fn read_remote_after_barrier<A: ShardRead>(
         &self,
         (collection, shard): (&Collection, &RemoteShard),
         asked: &EncodedReads<A>,
@@ -370,6 +393,7 @@ async fn read_replica(
         Err(ReadFailure::TryAnother(why)) => Err(ReplicaFailure::TryAnother(why)),
         Err(ReadFailure::FieldBuilding(key)) => Err(ReplicaFailure::Later(Error::FieldBuilding { key })),
         Err(ReadFailure::Overloaded) => Err(ReplicaFailure::Later(Error::Overloaded(Overload::Searches))),
+        Err(ReadFailure::LacksMemory) => Err(ReplicaFailure::Later(Error::Overloaded(Overload::Answers))),
         Err(ReadFailure::TooLarge(bytes_max)) => Err(ReplicaFailure::Later(Error::RequestTooLarge { bytes_max })),
         Err(ReadFailure::Timeout) => Err(ReplicaFailure::Final(Error::Timeout { what })),
         Err(ReadFailure::NoRangeIndex(key)) => Err(ReplicaFailure::Final(Error::NoRangeIndex { key })),

@@ -96,6 +96,16 @@ impl Stop {
         }
     }
 
+    /// Like [`Stop::poll`], before a step that allocates `bytes` at once.
+    pub fn poll_before(&self, bytes: usize) -> Result<(), Stopped> {
+        const SMALL_BYTES: usize = 256 << 10;
+        if bytes > SMALL_BYTES {
+            // After a refusal, the poll fails too.
+            let _ = quiver_meter::check_room_for(bytes as u64);
+        }
+        self.poll()
+    }
+
     #[cold]
     fn poll_with(&self, flags: u8) -> Result<(), Stopped> {
         if flags & COUNTS != 0 {

@@ -83,17 +83,22 @@ impl Highlighter {
 
     /// The best fragment of at most `chars_max` characters. Without a match, that is the beginning of the text.
     pub fn highlight(&self, text: &str, chars_max: usize) -> Highlight {
-        self.highlight_with(&[text], &[], chars_max)
+        self.highlight_with(&[text], [].iter(), chars_max)
     }
 
     /// Like [`Highlighter::highlight`], for texts that are joined by line breaks. It also marks what `conditions` find in each of them.
-    pub fn highlight_with(&self, texts: &[&str], conditions: &[Pattern<'_>], chars_max: usize) -> Highlight {
+    pub fn highlight_with<'p>(
+        &self,
+        texts: &[&str],
+        conditions: impl Iterator<Item = &'p Pattern<'p>> + Clone,
+        chars_max: usize,
+    ) -> Highlight {
         let (mut found, mut chars, mut terms, mut bytes_left) = (Vec::new(), Vec::new(), HashMap::new(), BYTES_MAX);
         for (nth, text) in texts.iter().enumerate() {
             chars.extend((nth > 0).then_some('\n'));
             let text = text.split_at(text.floor_char_boundary(bytes_left)).0;
             let mut here = self.find(text, &self.fuzzy);
-            for pattern in conditions {
+            for pattern in conditions.clone() {
                 let mut positions = None;
                 let _ = pattern.find(&pattern.normalized(text), &mut |term, bytes| {
                     let positions =
@@ -102,6 +107,10 @@ impl Highlighter {
                     here.push(Found { chars: positions.chars(bytes), word: *terms.entry(term).or_insert(next) });
                     ControlFlow::Continue(())
                 });
+                // Many conditions may all match at every position.
+                if here.len() > 2 * text.len() {
+                    drop_covered(&mut here);
+                }
             }
             let offset = chars.len();
             found.extend(
@@ -111,9 +120,7 @@ impl Highlighter {
             let Some(left) = bytes_left.checked_sub(texts[nth].len() + 1) else { break };
             bytes_left = left;
         }
-        // Afterwards, both the starts and the ends ascend.
-        found.sort_by_key(|found| (found.chars.start, found.chars.end));
-        found.dedup_by(|next, last| next.chars.end <= last.chars.end);
+        drop_covered(&mut found);
         let Range { start, end } = with_context(&chars, densest(&found, chars_max), chars_max);
         let mut matches: Vec<HighlightMatch> = Vec::new();
         for Found { chars, .. } in found.iter().filter(|found| found.chars.end > start && found.chars.start < end) {
@@ -144,6 +151,12 @@ impl Highlighter {
         }
         found
     }
+}
+
+/// Sorts matches, and drops those that an earlier one covers. Afterwards, both the starts and the ends ascend.
+fn drop_covered(found: &mut Vec<Found>) {
+    found.sort_by_key(|found| (found.chars.start, found.chars.end));
+    found.dedup_by(|next, last| next.chars.end <= last.chars.end);
 }
 
 /// Returns the form of a word in which typos are counted. It has no accents, because the index that corrects typos may lack them.

@@ -28,6 +28,8 @@ use crate::{Engine, Error, ReadOptions};
 
 /// Points that are fetched from other nodes at once, of all shards together: enough that most reads ask each shard once.
 const FETCH_TOGETHER_MAX: usize = 2_048;
+/// Requests to other nodes that are smaller together are not worth a reservation.
+const UNCHARGED_BYTES_MAX: u64 = 64 << 10;
 
 /// The reads of the shard at the position `place` of a route.
 struct ShardReads<A> {
@@ -238,8 +240,7 @@ impl Engine {
                     encoded = Some(Arc::clone(&asked));
                     let bytes = asked.bytes();
                     let request = async move {
-                        let remote = (&**route.collection_of(remote_shard.id), &**remote_shard);
-                        let (node, made) = self.read_remote_after_barrier(remote, &asked, options).await?;
+                        let (node, made) = self.read_remote_of_route((route, remote_shard), &asked, options).await?;
                         let answered = Instant::now();
                         for (at, (part, how)) in made.into_iter().enumerate() {
                             let how = how.filter(|_| at < told);
@@ -279,6 +280,11 @@ struct ShardWork<'a> {
 impl ShardWork<'_> {
     async fn run(self, pool: &SearchPool, admission: &Admission, deadline: Option<Instant>) -> Result<(), Error> {
         let ShardWork { what, is_long, is_one, is_quick, local, remote } = self;
+        // The transport holds each request and its encoded copy, outside of this request's account.
+        let sent_bytes = remote.iter().map(|(bytes, _)| *bytes as u64).sum::<u64>().min(SENT_BYTES_MAX.into());
+        if sent_bytes > UNCHARGED_BYTES_MAX {
+            quiver_meter::expect(2 * sent_bytes, 2 * u64::from(SENT_BYTES_MAX))?;
+        }
         let here = async {
             let tasks: Vec<Task> = try_join_all(local).await?.into_iter().flatten().collect();
             match is_long {

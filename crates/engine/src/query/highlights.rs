@@ -143,10 +143,11 @@ impl Highlighting {
             let payload = hit.payload.take().map(ResultPayload::into_parsed);
             let texts = payload.as_ref().map(|payload| field.strings(&payload.0));
             let texts = texts.filter(|texts| !matches!(texts.as_slice(), [] | [""]));
-            hit.highlight = texts.map(|texts| Box::new(highlighter.highlight_with(&texts, &patterns, chars_max)));
+            let patterns = patterns.iter().take_while(|_| stop.poll().is_ok());
+            hit.highlight = texts.map(|texts| Box::new(highlighter.highlight_with(&texts, patterns, chars_max)));
             hit.payload = payload.and_then(|payload| self.with_payload.select(payload)).map(ResultPayload::Parsed);
         }
-        Ok(())
+        Ok(stop.poll()?)
     }
 }
 

@@ -104,7 +104,10 @@ pub(super) fn element(index: u64, len: usize) -> Option<usize> {
 }
 
 fn parse(text: &str) -> Option<Path> {
-    const UNPOLLED_STEPS: usize = 1_000;
+    /// Ordinary paths have far fewer steps.
+    const UNCHARGED_STEPS: usize = 32;
+    /// A step takes up to 80 bytes, and a request copies its paths several times without polling.
+    const RESERVED_PER_STEP: u64 = 8 * 80;
     let (first, mut left) = parse_key(text)?;
     let mut rest = Vec::new();
     while !left.is_empty() {
@@ -122,7 +125,7 @@ fn parse(text: &str) -> Option<Path> {
             (segment, after)
         };
         // The error of the request then comes from its account.
-        if rest.len() > UNPOLLED_STEPS && quiver_meter::poll().is_err() {
+        if rest.len() >= UNCHARGED_STEPS && quiver_meter::expect(RESERVED_PER_STEP, u64::MAX).is_err() {
             return None;
         }
         rest.push(segment);

@@ -73,7 +73,7 @@ proptest! {
         let (spec, predicate) = (index.as_ref().map(of_request), Predicate::Match(operand.clone()));
         let test = ValueTest::new(&predicate, spec.as_deref()).unwrap();
         let (pattern, elements) = (test.pattern().unwrap(), Vec::from_iter(texts.iter().map(String::as_str)));
-        let highlight = Highlighter::new(Vec::new(), "", false).highlight_with(&elements, &[pattern], 10_000);
+        let highlight = Highlighter::new(Vec::new(), "", false).highlight_with(&elements, [pattern].iter(), 10_000);
         prop_assert!(!selects(&requiring(operand), spec.clone(), &texts) || !highlight.matches.is_empty());
         let chars = Vec::from_iter(highlight.fragment.chars());
         for found in highlight.matches {

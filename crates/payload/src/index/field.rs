@@ -600,20 +600,34 @@ impl FieldIndex {
     /// How many points (among `within`) have each value, in any order. Of more than `values_max` values only the most
     /// frequent, and of equally frequent ones the smaller. `None`: the index has no facets.
     pub fn facet(&self, within: Option<&RoaringBitmap>, values_max: usize) -> Option<Vec<FacetHit>> {
-        fn hits<K>(counts: Vec<(K, u64)>, value: impl Fn(K) -> FacetValue) -> Vec<FacetHit> {
-            counts.into_iter().map(|(key, count)| FacetHit { value: value(key), count }).collect()
+        self.facet_until(within, values_max, &Stop::new())?.ok()
+    }
+
+    /// Like [`FieldIndex::facet`], but can be stopped. The copies of the values may take far more memory than an index on disk.
+    pub fn facet_until(
+        &self,
+        within: Option<&RoaringBitmap>,
+        values_max: usize,
+        stop: &Stop,
+    ) -> Option<Result<Vec<FacetHit>, Stopped>> {
+        fn hits<K>(
+            counts: impl Iterator<Item = (K, u64)>,
+            stop: &Stop,
+            value: impl Fn(K) -> FacetValue,
+        ) -> Result<Vec<FacetHit>, Stopped> {
+            counts.map(|(key, count)| stop.poll().map(|()| FacetHit { value: value(key), count })).collect()
         }
         Some(match &self.kind {
             Kind::Keyword(lookup) => {
-                hits(lookup.most_frequent(within, values_max), |key| FacetValue::Text(key.as_ref().to_owned()))
+                hits(lookup.most_frequent(within, values_max), stop, |key| FacetValue::Text(key.as_ref().to_owned()))
             }
             Kind::Integer { lookup: Some(lookup), .. } if self.has_lookup() => {
-                hits(lookup.most_frequent(within, values_max), FacetValue::Integer)
+                hits(lookup.most_frequent(within, values_max), stop, FacetValue::Integer)
             }
-            Kind::Bool(lookup) => hits(lookup.most_frequent(within, values_max), FacetValue::Bool),
-            Kind::Uuid(lookup) => {
-                hits(lookup.most_frequent(within, values_max), |key| FacetValue::Text(key.as_hyphenated().to_string()))
-            }
+            Kind::Bool(lookup) => hits(lookup.most_frequent(within, values_max), stop, FacetValue::Bool),
+            Kind::Uuid(lookup) => hits(lookup.most_frequent(within, values_max), stop, |key| {
+                FacetValue::Text(key.as_hyphenated().to_string())
+            }),
             _ => return None,
         })
     }

@@ -156,13 +156,16 @@ impl<K: Value> Lookup<K> {
 
     /// The `values_max` most frequent values with their number of slots (among `within`), and of equally frequent ones
     /// the smaller, in any order. Values without a slot are left out.
-    pub(super) fn most_frequent(&self, within: Option<&RoaringBitmap>, values_max: usize) -> Vec<(K, u64)> {
+    pub(super) fn most_frequent(
+        &self,
+        within: Option<&RoaringBitmap>,
+        values_max: usize,
+    ) -> impl Iterator<Item = (K, u64)> {
         let mut counts = self.counts(within);
         counts.retain(|(_, count)| *count > 0);
         if values_max == 0 {
-            return Vec::new();
-        }
-        if counts.len() > values_max {
+            counts.clear();
+        } else if counts.len() > values_max {
             // First by counts alone: reading keys causes cache misses, and most of them are not needed.
             let mut by_count: Vec<u32> = counts.iter().map(|(_, count)| *count).collect();
             let (_, least, _) = by_count.select_nth_unstable_by(values_max - 1, |a, b| b.cmp(a));
@@ -176,13 +179,14 @@ impl<K: Value> Lookup<K> {
             }
             counts.extend(equals);
         }
-        counts.into_iter().map(|(number, count)| (self.key(number), count.into())).collect()
+        counts.into_iter().map(|(number, count)| (self.key(number), count.into()))
     }
 
     /// Numbers of values, ascending, with their number of slots (among `within`).
     fn counts(&self, within: Option<&RoaringBitmap>) -> Vec<(u32, u32)> {
         /// A posting costs as much as reading this many slots: it is a cache miss, and is intersected with a large set.
         const SLOTS_PER_POSTING: u64 = 64;
+        const BUFFERED_MAX: usize = 16_384;
         let values = self.dictionary.len() as u64;
         let slots = within.map_or(self.column.len() as u64, RoaringBitmap::len);
         if slots / SLOTS_PER_POSTING > values {
@@ -195,7 +199,7 @@ impl<K: Value> Lookup<K> {
             };
         }
         let mut counts = vec![0_u32; self.dictionary.number_bound() as usize];
-        let count = |number: u32| {
+        let mut count = |number: u32| {
             if let Some(count) = counts.get_mut(number as usize) {
                 *count += 1;
             }
@@ -204,7 +208,12 @@ impl<K: Value> Lookup<K> {
             Some(within) => {
                 // Counting each value as soon as it is read would make the next read wait for it.
                 let mut numbers = Vec::new();
-                self.column.each_of(within, |_, of_slot| of_slot.iter().for_each(|number| numbers.push(*number)));
+                self.column.each_of(within, |_, of_slot| {
+                    of_slot.iter().for_each(|number| numbers.push(*number));
+                    if numbers.len() >= BUFFERED_MAX {
+                        numbers.drain(..).for_each(&mut count);
+                    }
+                });
                 numbers.into_iter().for_each(count);
             }
             None => self.column.each(count),
@@ -277,7 +286,7 @@ mod tests {
             lookup.put(slot, [slot % 3, slot % 7].map(i64::from).iter());
         }
         let most_frequent = |within: Option<&RoaringBitmap>, values_max: usize| -> Vec<(i64, u64)> {
-            let mut counts = lookup.most_frequent(within, values_max);
+            let mut counts: Vec<_> = lookup.most_frequent(within, values_max).collect();
             counts.sort_unstable();
             counts
         };

@@ -117,7 +117,8 @@ impl Reader {
         stop: &Stop,
     ) -> Result<Vec<FacetHit>, ReadError> {
         let mut hits = self.with_selected(filter, None, stop, |fields, selected| {
-            fields.answer(key, |key| ReadError::NoFacetIndex { key }, |index| index.facet(selected, values_max))
+            let missing = |key| ReadError::NoFacetIndex { key };
+            Ok(fields.answer(key, missing, |index| index.facet_until(selected, values_max, stop))??)
         })?;
         // Without the lock of the indexes, as there may be millions.
         hits.sort_unstable_by(|a, b| a.value.cmp(&b.value));

@@ -14,6 +14,8 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use quiver_json::Plain;
+use quiver_model::payload::parsed_bytes;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
@@ -27,6 +29,8 @@ pub(super) const PATH: &str = "/mcp";
 
 /// A message has a text to store at most.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// A result is encoded as text, and both forms then go into the reply. Each of these buffers may double as it grows.
+const RESULT_COPIES: usize = 8;
 /// How long clients may cache the descriptions of the server and its tools, which only an upgrade changes.
 const CACHE_MS: u32 = 300_000;
 
@@ -111,13 +115,20 @@ async fn call_tool(api: &Api, params: Value) -> Result<Value, Error> {
     // A failure is a result, so that the language model reads it and can try again.
     match tools::call(api, name, arguments).await {
         Some(Ok(result)) => {
-            Ok(json!({"content": [{"type": "text", "text": result.to_string()}], "structuredContent": result}))
+            let content = json!({"content": [{"type": "text", "text": result.to_string()}]});
+            Ok(with_member(content, "structuredContent", result))
         }
         Some(Err(why)) => Ok(json!({"content": [{"type": "text", "text": why.message}], "isError": true})),
         None => {
             Err(Error { status: StatusCode::OK, ..Error::new(INVALID_PARAMS, format!("there is no tool `{name}`")) })
         }
     }
+}
+
+/// Adds a member to an object. Unlike `json!`, it does not copy the value, which may be large.
+fn with_member(mut object: Value, name: &str, value: Value) -> Value {
+    object[name] = value;
+    object
 }
 
 impl Api {
@@ -136,7 +147,10 @@ impl Api {
         let Ok(response) = self.router.clone().oneshot(request).await;
         let status = response.status();
         let body = to_bytes(response.into_body(), usize::MAX).await.map_err(Refusal::because)?;
-        let mut envelope: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let needed = parsed_bytes(&body, None) + RESULT_COPIES * body.len();
+        quiver_meter::expect(needed as u64, u64::MAX)
+            .map_err(|refusal| Refusal::because(ApiError::from(refusal).text))?;
+        let mut envelope = serde_json::from_slice(&body).map_or(Value::Null, |Plain(value)| value);
         match envelope.get_mut("result").filter(|_| status.is_success()) {
             Some(result) => Ok(result.take()),
             None => {

@@ -50,7 +50,7 @@ impl Error {
 
 pub(super) fn reply(id: Option<Value>, outcome: Result<Value, Error>) -> Response {
     match outcome {
-        Ok(result) => Json(json!({"jsonrpc": "2.0", "id": id, "result": result})).into_response(),
+        Ok(result) => Json(super::with_member(json!({"jsonrpc": "2.0", "id": id}), "result", result)).into_response(),
         Err(Error { status, code, message, data }) => {
             let mut error = json!({"code": code, "message": message});
             if let Some(data) = data {

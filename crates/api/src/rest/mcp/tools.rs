@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
 use super::arguments::{Fetch, ListCollections, Search, Store, parsed, schema};
-use super::{Api, Refusal};
+use super::{Api, Refusal, with_member};
 
 pub(super) const INSTRUCTIONS: &str = "Quiver stores passages of text in collections, and finds them by their meaning and \
     their words. Call list_collections to learn what there is, then search. Cite a passage by its source.";
@@ -80,8 +80,8 @@ async fn search(api: &Api, arguments: Value) -> Result<Value, Refusal> {
         body["prefetch"] = json!({"query": by_text, "limit": limit.max(CANDIDATES_MIN)});
         body["query"]["model"] = reranker["name"].clone();
     }
-    let found = api.call(Method::POST, &path(&collection, "/points/query"), body).await?;
-    Ok(json!({"passages": entries(&found["points"])}))
+    let mut found = api.call(Method::POST, &path(&collection, "/points/query"), body).await?;
+    Ok(passages(found["points"].take()))
 }
 
 /// The first reranker that can read the collections. Those that were trained on MS MARCO know only English.
@@ -114,7 +114,7 @@ async fn fetch(api: &Api, arguments: Value) -> Result<Value, Refusal> {
     let Fetch { collection, ids } = parsed(arguments)?;
     let found =
         api.call(Method::POST, &path(&collection, "/points"), json!({"ids": ids, "with_payload": true})).await?;
-    Ok(json!({"passages": entries(&found)}))
+    Ok(passages(found))
 }
 
 async fn store(api: &Api, arguments: Value) -> Result<Value, Refusal> {
@@ -178,12 +178,12 @@ async fn models(api: &Api, kind: &str) -> Result<Vec<Value>, Refusal> {
 }
 
 /// Points with what a reader needs of them.
-fn entries(points: &Value) -> Vec<Map<String, Value>> {
-    let entry = |point: &Value| {
-        let member = |name: &str| Some((name.to_owned(), point.get(name)?.clone()));
+fn passages(mut points: Value) -> Value {
+    let entry = |point: &mut Value| -> Value {
+        let member = |name: &'static str| Some((name, point.get_mut(name)?.take()));
         ["id", "collection", "score", "highlight", "payload"].into_iter().filter_map(member).collect()
     };
-    points.as_array().into_iter().flatten().map(entry).collect()
+    with_member(json!({}), "passages", points.as_array_mut().into_iter().flatten().map(entry).collect())
 }
 
 /// The name is one segment of the path, whatever is in it.

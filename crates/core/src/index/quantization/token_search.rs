@@ -102,6 +102,7 @@ impl<'a> TokenQuery<'a> {
         buffer: &mut TokenBuffer,
         stop: &Stop,
     ) -> Result<Vec<(f32, u32)>, Stopped> {
+        stop.poll_before(self.terms.len() * count * size_of::<(f32, u32)>())?;
         let mut best = vec![(f32::NEG_INFINITY, 0); self.terms.len() * count];
         let has_lengths = by_distance || !self.coder.is_product;
         widest(BestRows { query: self, codes, has_lengths, count, best: &mut best, lines: &mut buffer.lines, stop })?;
