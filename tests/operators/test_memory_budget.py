@@ -11,7 +11,7 @@ import grpc
 import h2.connection
 import numpy as np
 import pytest
-from deployment import WAIT_S, connect_nodes, eventually, kill, start, wait_for_voters
+from deployment import WAIT_S, connect_nodes, eventually, kill, start, stop, wait_for_voters
 from qdrant_client import grpc as pb
 from rest_calls import Refused, call
 from test_memory_bounds import POINTS, count, status_mib
@@ -34,6 +34,10 @@ def limited(node):
     return node
 
 
+def peak_mib(node):
+    return status_mib(node, "VmHWM") - status_mib(node, "RssFile")
+
+
 @pytest.fixture
 def node(site):
     node = limited(site.node())
@@ -42,7 +46,7 @@ def node(site):
     call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "sparse_vectors": sparse, "shard_number": 2})
     node.write("c", [0], payload={"tag": 1})
     yield node
-    assert status_mib(node, "VmHWM") - status_mib(node, "RssFile") < LIMIT_MIB
+    assert peak_mib(node) < LIMIT_MIB
     eventually(lambda: node.metric("quiver_request_memory_bytes") == 0)
     assert eventually(lambda: count(node, {"key": "tag", "match": {"value": 1}})) == 1
 
@@ -298,7 +302,7 @@ def test_a_payload_that_is_too_large_to_parse_is_indexed_filtered_and_returned_a
     call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [1], "key": "items[]", "payload": {"list": OBJECTS}})
     unindexed = {"nested": {"key": "items", "filter": {"must": {"key": "list", "values_count": {"gte": 1_000}}}}}
     call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {"must": unindexed}, "payload": {"seen": True}})
-    assert status_mib(node, "VmHWM") - status_mib(node, "RssFile") < LIMIT_MIB
+    assert peak_mib(node) < LIMIT_MIB
     kill(node)
     start(node)
     assert eventually(lambda: count(node, {"key": "items[].list[].a", "match": {"value": 1}})) == count(node, unindexed) == 1
@@ -356,3 +360,32 @@ def test_the_reads_of_one_request_do_not_refuse_each_other_on_another_node(site)
     call(first, "PUT", "/collections/c/shards", key)
     first.write("c", range(20), "a", {"tag": 1})
     assert count(first, {"should": [{}] * 500_000}) == 20
+
+
+def delete_by_long_text(node, name, size):
+    call(node, "POST", f"/collections/{name}/points/delete", {"filter": {"must": {"key": "text", "match": {"value": "x" * size}}}})
+
+
+def test_a_large_write_to_many_shards_and_its_replay(node):
+    call(node, "PUT", "/collections/wide", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 12})
+    node.write("wide", range(100))
+    delete_by_long_text(node, "wide", 20_000_000)
+    assert peak_mib(node) < LIMIT_MIB
+    kill(node)
+    start(node)
+    assert eventually(lambda: node.ids("wide")) == list(range(100))
+
+
+def test_large_entries_are_not_held_for_a_node_that_is_down(site):
+    *others, absent = nodes = connect_nodes([limited(site.node()) for _ in range(3)])
+    start(*nodes)
+    wait_for_voters(nodes)
+    call(absent, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 32, "replication_factor": 3})
+    absent.write("c", range(100))
+    stop(absent)
+    others[0].write("c", range(100))
+    eventually(lambda: [delete_by_long_text(others[0], "c", 8_000_000)])
+    others[0].write("c", range(200))
+    start(absent)
+    eventually(lambda: absent.ids("c", local=True) == list(range(200)))
+    assert max(map(peak_mib, nodes)) < LIMIT_MIB

@@ -421,6 +421,17 @@ pub fn limit_kept() {
     }
 }
 
+/// Like [`limit_kept`], for a process that may take `limit_bytes`. Each thread's heap keeps a few of the blocks that it has freed, so blocks
+/// that are large for this limit get mappings of their own. These take longer to fill, but go back to the system at once.
+pub fn limit_kept_for(limit_bytes: u64) {
+    limit_kept();
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: it only sets a number, at any time.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, (limit_bytes / 256).clamp(1 << 20, 32 << 20) as i32);
+    }
+}
+
 /// Lets the allocator give back what it keeps for later. Blocks for as long as it takes.
 pub fn trim() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -2,11 +2,24 @@
 
 use std::sync::Arc;
 
+use quiver_core::memory::Memory;
+use quiver_meter::Refusal;
 use tokio::sync::Semaphore;
 
-/// Bytes of a write's commands, or of a read's requests to other nodes, that are sent at once, unless one of them has more. Until it
-/// is answered, each is copied several times.
-pub(crate) const SENT_BYTES_MAX: u32 = 64 << 20;
+/// Returns how many bytes of a write's commands, or of a read's requests to other nodes, are sent at once, unless one of them has more.
+pub(crate) fn sent_bytes_max(memory: &Memory) -> u32 {
+    memory.part(16, 64 << 20) as u32
+}
+
+/// Reserves the memory for messages of these sizes. The log and the transport copy them outside of the request's account.
+pub(crate) fn reserve_for_sending(memory: &Memory, sizes: impl Iterator<Item = usize>) -> Result<(), Refusal> {
+    const COPIES: u64 = 2;
+    const UNCHARGED_BYTES_MAX: usize = 64 << 10;
+    match sizes.sum() {
+        ..=UNCHARGED_BYTES_MAX => Ok(()),
+        bytes => quiver_meter::expect(COPIES * bytes as u64, COPIES * u64::from(sent_bytes_max(memory))),
+    }
+}
 
 /// Tasks, which come with their bytes, to be run all at once: each begins when it and those under way have at most `bytes_max`
 /// together.

@@ -32,6 +32,7 @@ mod contacts;
 mod divergence;
 mod remote;
 mod encoding;
+mod entry_memory;
 mod failover;
 mod flusher;
 mod founding;

@@ -9,12 +9,14 @@ use std::sync::atomic::Ordering;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use quiver_model::ShardId;
 use quiver_storage::{LogDb, StorageError};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::applier::Progress;
 use crate::encoding::{self, EncodedEntry, Entry, LogId, Types, Vote};
+use crate::entry_memory::{EntryMemory, Share, large_bytes};
 use crate::flusher::Flusher;
 use crate::runtime;
 
@@ -30,8 +32,9 @@ pub(crate) struct LogStore {
     pub(crate) logs: Arc<LogDb>,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) progress: Arc<Progress>,
+    pub(crate) memory: Arc<EntryMemory>,
     /// Held by everything that uses the group's storage; stopping the group waits until all of them are dropped.
-    pub(crate) _in_use: mpsc::Sender<()>,
+    pub(crate) in_use: mpsc::Sender<()>,
 }
 
 /// Wraps an error for openraft, whose traits return `io::Error`.
@@ -60,9 +63,30 @@ impl LogStore {
     }
 
     async fn entries(&self, indexes: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        let is_large = indexes.start < self.progress.large_end.load(Ordering::Relaxed);
-        let records = self.access(is_large, move |store| store.logs.read(store.shard, indexes, bytes_max)).await?;
-        records.map_err(io_error)?.into_iter().map(encoding::decode_entry).collect()
+        if indexes.start < self.progress.large_end.load(Ordering::Relaxed) {
+            return self.memory.read((self.shard, self.in_use.clone()), indexes, bytes_max).await;
+        }
+        let records = self.logs.read(self.shard, indexes, bytes_max).map_err(io_error)?;
+        records.into_iter().map(encoding::decode_entry).collect()
+    }
+
+    /// Reads the next entries to apply. If they are large, `held` gets their share of the memory.
+    async fn entries_to_apply(&self, indexes: Range<u64>, held: &Mutex<Option<Share>>) -> io::Result<Vec<Entry>> {
+        let entries = self.entries(indexes.clone(), READ_BYTES_MAX).await?;
+        // While it waits for another share, the applier still has earlier entries. So it keeps one that is nearly large enough.
+        let is_covered = |bytes| held.lock().as_ref().is_some_and(|share| self.memory.applying.covers(share, bytes));
+        let Some(bytes) = large_bytes(&entries).filter(|bytes| !is_covered(bytes / 2)) else { return Ok(entries) };
+        // Groups that kept their shares while they wait for the next ones could block each other forever.
+        *held.lock() = None;
+        let (share, entries) = match self.memory.applying.try_take(bytes) {
+            Some(share) => (share, entries),
+            None => {
+                drop(entries);
+                (self.memory.applying.take(bytes).await?, self.entries(indexes, READ_BYTES_MAX).await?)
+            }
+        };
+        *held.lock() = Some(share);
+        Ok(entries)
     }
 }
 
@@ -116,11 +140,13 @@ impl RaftLogReader<Types> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         // In chunks: after a restart, the entries to apply may be the whole log.
-        let store = self.clone();
+        // The closure keeps the last share until the stream is dropped, which is after its entries have been applied.
+        let shared = Arc::new((self.clone(), Mutex::new(None)));
         let chunks = stream::try_unfold(indexes(&range), move |rest| {
-            let store = store.clone();
+            let shared = Arc::clone(&shared);
             async move {
-                let chunk = store.entries(rest.clone(), READ_BYTES_MAX).await?;
+                let (store, held) = &*shared;
+                let chunk = store.entries_to_apply(rest.clone(), held).await?;
                 let next = chunk.last().map(|entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(next.map(|next| (stream::iter(chunk).map(Ok), next..rest.end)))
             }

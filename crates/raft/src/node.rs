@@ -19,6 +19,7 @@ use crate::applier::{Applier, Progress};
 use crate::ballots::Ballots;
 use crate::contacts::Contacts;
 use crate::encoding::{LogId, NodeId, Types, decode_vote};
+use crate::entry_memory::EntryMemory;
 use crate::failover::replace_ended_leaders;
 use crate::flusher::Flusher;
 use crate::group::Group;
@@ -130,6 +131,7 @@ pub struct Node {
     /// For snapshots being sent and received.
     pub(crate) scratch: PathBuf,
     exports: Arc<Semaphore>,
+    entry_memory: Arc<EntryMemory>,
     ids: Arc<OperationIds>,
     pub(crate) contacts: Arc<Contacts>,
     pacing: Arc<Pacing>,
@@ -200,10 +202,24 @@ impl Node {
         }
         let ids = Arc::new(OperationIds::new());
         let exports = Arc::new(Semaphore::new(EXPORTS_MAX));
+        let entry_memory = Arc::new(EntryMemory::new(Arc::downgrade(&logs), settings.queue_bytes_max));
         let contacts = Contacts::new(Arc::clone(&transport));
         let pacing = Arc::new(Pacing::new(&settings));
         let (has_read_leases, diverged, state) = Default::default();
-        Node { logs, settings, transport, scratch, exports, ids, contacts, pacing, has_read_leases, diverged, state }
+        Node {
+            logs,
+            settings,
+            transport,
+            scratch,
+            exports,
+            entry_memory,
+            ids,
+            contacts,
+            pacing,
+            has_read_leases,
+            diverged,
+            state,
+        }
     }
 
     /// Lets the groups of this node hold, grant and support read leases. These assume that the clocks of all nodes run at about the
@@ -308,14 +324,16 @@ impl Node {
             scratch: self.scratch.clone(),
             reserve_bytes: self.logs.reserve_bytes(),
             exports: Arc::clone(&self.exports),
+            memory: Arc::clone(&self.entry_memory),
         };
         let weak_in_use = in_use.downgrade();
         let log_store = LogStore {
             shard,
             logs: self.logs.clone(),
             flusher: flusher.clone(),
+            memory: Arc::clone(&self.entry_memory),
             progress: progress.clone(),
-            _in_use: in_use,
+            in_use,
         };
         let config = self.config(shard, is_joining).map_err(failed)?;
         let raft =

@@ -22,7 +22,8 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::applier::{Progress, SnapshotData};
 use crate::ballots::Ballots;
-use crate::encoding::{self, EncodedEntry, NodeId, Snapshot, SnapshotMeta, Types, Vote};
+use crate::encoding::{self, EncodedEntry, Entry, LogId, NodeId, Snapshot, SnapshotMeta, Types, Vote};
+use crate::entry_memory::{EntryMemory, large_bytes};
 use crate::group::NoRoom;
 use crate::heartbeats::Heartbeats;
 use crate::lease::{Horizon, notify_holders};
@@ -60,6 +61,7 @@ pub(crate) struct Peers {
     pub(crate) reserve_bytes: u64,
     /// One permit per exported snapshot on disk, for all groups of the node.
     pub(crate) exports: Arc<Semaphore>,
+    pub(crate) memory: Arc<EntryMemory>,
 }
 
 /// A connection from this node's replica to one other replica.
@@ -89,6 +91,7 @@ pub(crate) struct Link {
     scratch: PathBuf,
     reserve_bytes: u64,
     exports: Arc<Semaphore>,
+    memory: Arc<EntryMemory>,
 }
 
 impl Peers {
@@ -113,6 +116,7 @@ impl Peers {
             scratch: self.scratch.clone(),
             reserve_bytes: self.reserve_bytes,
             exports: Arc::clone(&self.exports),
+            memory: Arc::clone(&self.memory),
         }
     }
 }
@@ -176,26 +180,70 @@ impl Link {
         }
     }
 
-    /// Sends entries. The larger they are, the longer it may take.
+    /// Sends entries, as soon as the other replica responds and there is memory for that.
     async fn send_entries(
         &mut self,
-        rpc: &AppendEntriesRequest<Types>,
+        mut rpc: AppendEntriesRequest<Types>,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let has_entries = !rpc.entries.is_empty();
+        let Some(bytes) = large_bytes(&rpc.entries) else {
+            return match self.wait_for_replica(&rpc, has_entries).await? {
+                Some(refusal) => Ok(refusal),
+                None => self.send_now(&rpc).await,
+            };
+        };
+        let allowance = self.memory.sending_to(self.to.id);
+        if !self.has_failed
+            && let Some(_share) = allowance.try_take(bytes)
+        {
+            return self.send_now(&rpc).await;
+        }
+        let ids: Vec<LogId> = rpc.entries.drain(..).map(|entry| entry.log_id).collect();
+        if let Some(refusal) = self.wait_for_replica(&rpc, has_entries).await? {
+            return Ok(refusal);
+        }
+        let _share = allowance.take(bytes).await.map_err(unreachable)?;
+        rpc.entries = self.read_again(&ids).await.map_err(unreachable)?;
+        self.send_now(&rpc).await
+    }
+
+    /// After a failure, waits until entries are worth sending. Returns the response of the other replica if it would not take them.
+    async fn wait_for_replica(
+        &self,
+        rpc: &AppendEntriesRequest<Types>,
+        has_entries: bool,
+    ) -> Result<Option<AppendEntriesResponse<Types>>, RPCError<Types>> {
         if self.has_failed {
             // openraft tries again several times a second, also while its timers stand still.
             let _ = runtime::timeout(RETRY_ASLEEP, self.sleep.until(|state| state == State::Awake)).await;
         }
-        if self.has_failed && !rpc.entries.is_empty() {
-            // First without them: a replica may refuse entries for minutes, while it starts or its disk is full, and openraft sends up
-            // to 4 MiB again several times a second, for each group.
-            let (vote, prev_log_id) = (rpc.vote, rpc.prev_log_id);
-            let probe = wire::Append { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-            let answer: AppendEntriesResponse<Types> =
-                self.ask(MessageKind::Append, wire::encode_append(&probe), APPEND_TIMEOUT).await?;
-            if !matches!(answer, AppendEntriesResponse::Success) {
-                return Ok(answer);
-            }
+        if !self.has_failed || !has_entries {
+            return Ok(None);
         }
+        // First without them: a replica may refuse entries for minutes, while it starts or its disk is full, and openraft sends up
+        // to 4 MiB again several times a second, for each group.
+        let (vote, prev_log_id) = (rpc.vote, rpc.prev_log_id);
+        let probe = wire::Append { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+        let answer = self.ask(MessageKind::Append, wire::encode_append(&probe), APPEND_TIMEOUT).await?;
+        Ok(Some(answer).filter(|answer| !matches!(answer, AppendEntriesResponse::Success)))
+    }
+
+    /// Reads consecutive entries. It fails if they have been purged or replaced.
+    async fn read_again(&self, ids: &[LogId]) -> io::Result<Vec<Entry>> {
+        let in_use = self.in_use.upgrade().ok_or_else(|| io::Error::other("the group has stopped"))?;
+        let first = ids.first().map_or(0, |id| id.index);
+        let entries = self.memory.read((self.shard, in_use), first..first + ids.len() as u64, u64::MAX).await?;
+        match entries.iter().map(|entry| &entry.log_id).eq(ids) {
+            true => Ok(entries),
+            false => Err(io::Error::other("the log no longer has the entries")),
+        }
+    }
+
+    /// The larger the entries are, the longer this may take.
+    async fn send_now(
+        &mut self,
+        rpc: &AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let body = encode_entries(rpc).await.map_err(unreachable)?;
         let (began, within) = (Instant::now(), APPEND_TIMEOUT + transfer_time(body.len()) * self.slowness);
         let answer = self.ask(MessageKind::Append, Ok(body), within).await;
@@ -331,6 +379,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         // Only a leader sends this, and it has all committed entries.
         self.ballots.note_caught_up();
+        let sent_vote = rpc.vote;
         let answer = if self.is_heartbeat {
             if self.sleep.is_asleep() {
                 // It was due before, and would wake the other replica.
@@ -343,7 +392,7 @@ impl RaftNetworkV2<Types> for Link {
         } else {
             let (progress, transport) = (Arc::clone(&self.progress), Arc::clone(&self.transport));
             let notices = notify_holders(&progress.leases, (&*transport, self.shard), self.to.id, Horizon::of(&rpc));
-            futures::future::join(notices, self.send_entries(&rpc)).await.1
+            futures::future::join(notices, self.send_entries(rpc)).await.1
         };
         // A heartbeat refers to the last entry that the replica has acknowledged.
         let has_lost_entries = self.is_heartbeat && matches!(answer, Ok(AppendEntriesResponse::Conflict));
@@ -353,7 +402,7 @@ impl RaftNetworkV2<Types> for Link {
         self.has_failed = answer.is_err();
         match answer? {
             AppendEntriesResponse::HigherVote(vote) => {
-                Ok(AppendEntriesResponse::HigherVote(self.disown(rpc.vote, vote)))
+                Ok(AppendEntriesResponse::HigherVote(self.disown(sent_vote, vote)))
             }
             response => Ok(response),
         }
@@ -407,7 +456,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::encoding::{Command, Entry, log_id};
+    use crate::encoding::{Command, log_id};
     use crate::term::Term;
     use crate::testing::{MessagesOnly, SHARD, TestMachine, open_logs, settings};
     use crate::{Change, Node, PendingAnswer, simulation};
@@ -494,6 +543,7 @@ mod tests {
             scratch: PathBuf::new(),
             reserve_bytes: 0,
             exports: Arc::new(Semaphore::new(1)),
+            memory: Arc::new(EntryMemory::new(Weak::new(), 1 << 20)),
         }
     }
 

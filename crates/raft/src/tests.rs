@@ -46,7 +46,8 @@ impl StoreBuilder<Types, LogStore, Applier, TempDir> for SuiteBuilder {
         let (in_use, _) = mpsc::channel(1);
         let progress = Arc::new(Progress::new(1_000, 1_000));
         let applier = Applier::new(Arc::new(TestMachine::default()), progress.clone(), in_use.clone()).unwrap();
-        Ok((folder, LogStore { shard: SHARD, logs, flusher, progress, _in_use: in_use }, applier))
+        let memory = Arc::new(crate::entry_memory::EntryMemory::new(Arc::downgrade(&logs), 1 << 20));
+        Ok((folder, LogStore { shard: SHARD, logs, flusher, progress, memory, in_use }, applier))
     }
 }
 

@@ -22,11 +22,11 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sets up the allocator, and returns the memory of this process. Without a limit while the system does not tell it.
 pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
-    memory::limit_kept();
     let limit = limit_bytes().unwrap_or_else(|| {
         tracing::warn!("the memory limit is unknown: writes are not refused before the system runs out of memory");
         u64::MAX
     });
+    memory::limit_kept_for(limit);
     if Resident::now().is_some_and(|resident| resident.is_total) {
         tracing::warn!(
             "the system reports only the total resident memory: mapped files count against the memory limit"

@@ -19,17 +19,15 @@ use super::schedule::QUICK_PARTS_MAX;
 use super::traits::{FanOutRead, ShardRead, Step};
 use crate::error_conversions::from_read;
 use crate::explain::{ShardAnswer, Stage};
-use crate::pool::{Admission, Results, SearchPool, Task};
+use crate::pool::{Admission, Results, Task};
 use crate::remote::EncodedReads;
 use crate::route::CollectionRoute;
 use crate::seen::{self, StageEnd};
-use crate::throttle::{SENT_BYTES_MAX, within};
+use crate::throttle::{reserve_for_sending, sent_bytes_max, within};
 use crate::{Engine, Error, ReadOptions};
 
 /// Points that are fetched from other nodes at once, of all shards together: enough that most reads ask each shard once.
 const FETCH_TOGETHER_MAX: usize = 2_048;
-/// Requests to other nodes that are smaller together are not worth a reservation.
-const UNCHARGED_BYTES_MAX: u64 = 64 << 10;
 
 /// The reads of the shard at the position `place` of a route.
 struct ShardReads<A> {
@@ -253,7 +251,7 @@ impl Engine {
                 None => {}
             }
         }
-        work.run(&self.shared.pool, &route.admission(), options.deadline).await?;
+        work.run(self, &route.admission(), options.deadline).await?;
         route.context.trace.note_remote_indexes(route);
         let mut parts = parts.take(A::WHAT)?.into_iter();
         Ok(asked.iter().map(|one| parts.by_ref().take(one.reads.len()).collect()).collect())
@@ -278,13 +276,10 @@ struct ShardWork<'a> {
 }
 
 impl ShardWork<'_> {
-    async fn run(self, pool: &SearchPool, admission: &Admission, deadline: Option<Instant>) -> Result<(), Error> {
+    async fn run(self, engine: &Engine, admission: &Admission, deadline: Option<Instant>) -> Result<(), Error> {
         let ShardWork { what, is_long, is_one, is_quick, local, remote } = self;
-        // The transport holds each request and its encoded copy, outside of this request's account.
-        let sent_bytes = remote.iter().map(|(bytes, _)| *bytes as u64).sum::<u64>().min(SENT_BYTES_MAX.into());
-        if sent_bytes > UNCHARGED_BYTES_MAX {
-            quiver_meter::expect(2 * sent_bytes, 2 * u64::from(SENT_BYTES_MAX))?;
-        }
+        let (pool, memory) = (&engine.shared.pool, engine.memory());
+        reserve_for_sending(memory, remote.iter().map(|(bytes, _)| *bytes))?;
         let here = async {
             let tasks: Vec<Task> = try_join_all(local).await?.into_iter().flatten().collect();
             match is_long {
@@ -298,7 +293,7 @@ impl ShardWork<'_> {
                 false => pool.run_tasks(admission, what, deadline, tasks).await,
             }
         };
-        futures::try_join!(try_join_all(within(SENT_BYTES_MAX, remote)), here)?;
+        futures::try_join!(try_join_all(within(sent_bytes_max(memory), remote)), here)?;
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ use crate::checks::WritePlan;
 use crate::error_conversions::{from_group, from_write};
 use crate::explain::{Outline, Stage};
 use crate::route::CollectionRoute;
-use crate::throttle::{SENT_BYTES_MAX, within};
+use crate::throttle::{reserve_for_sending, sent_bytes_max, within};
 use crate::{Engine, Error, Scope, WriteAck, WriteOptions, WriteStatus, seen, with_deadline};
 
 /// The answer to a write whose deadline has passed.
@@ -161,6 +161,8 @@ impl Engine {
                     .map_err(|ended| Error::Unavailable { why: ended.to_string() })??,
                 false => plan()?,
             };
+            let commands = targets.iter().flat_map(|(_, plan)| plan.commands.values().flatten());
+            reserve_for_sending(self.memory(), commands.map(Bytes::len)).map_err(from_write)?;
             plans.push(Operation { targets, is_conditional: scope.precondition(place).is_some() });
         }
         Ok(Some(plans))
@@ -235,7 +237,7 @@ impl Engine {
         let (mut all, mut failed) = (Applied::default(), None);
         // The futures are boxed because they are large, and would be copied several times.
         let sending = parts.into_iter().map(|part| (part.sent_bytes(), Box::pin(self.send_to_shard(collection, part))));
-        for applied in join_all(within(SENT_BYTES_MAX, sending.collect())).await {
+        for applied in join_all(within(sent_bytes_max(self.memory()), sending.collect())).await {
             match applied {
                 Ok(applied) => all.extend(applied),
                 // Any other error would say that nothing of the write takes effect later.
