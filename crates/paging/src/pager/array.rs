@@ -8,7 +8,7 @@ use bytemuck::Pod;
 
 use super::arena::{Arena, Cell, prefetch};
 use super::segments::{Segments, Usage};
-use super::spill::{IndexFiles, Part};
+use super::spill::{IndexFiles, MOVED_BYTES_MIN, Part};
 
 /// So many bytes stay in memory, also of an array on disk: a process has a limited number of mappings.
 const IN_MEMORY_BYTES: usize = 256 << 10;
@@ -64,9 +64,19 @@ impl<T: Cell + Pod> Array<T> {
         Array { arena: None, placement: placement.clone(), width, end: 0 }
     }
 
-    /// Another one without rows.
+    /// Returns an array without rows, to which these are going to be copied. It is in files if the memory has no room for a copy, because
+    /// that is made faster than rows could be spilled.
     pub(super) fn alike(&self) -> Array<T> {
-        Array::new(self.width, &self.placement)
+        let bytes = u64::from(self.end) * (self.width * size_of::<T>()) as u64;
+        let lacks_room = |of: &&Files| {
+            bytes >= MOVED_BYTES_MIN && of.files.spill.as_ref().is_some_and(|spill| !spill.can_spare(bytes))
+        };
+        let in_files =
+            |of: &Files| Placement(Some(Arc::new(Files { files: of.files.clone(), part: of.part, is_on_disk: true })));
+        Array::new(
+            self.width,
+            self.placement.0.as_deref().filter(lacks_room).map(in_files).as_ref().unwrap_or(&self.placement),
+        )
     }
 
     pub fn placement(&self) -> &Placement {

@@ -265,9 +265,25 @@ impl<T: Cell + Pod> Ragged<T> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::sync::Arc;
 
     use super::*;
-    use crate::pager::spill::IndexFiles;
+    use crate::pager::spill::{IndexFiles, Spill};
+
+    #[test]
+    fn a_compaction_writes_to_files_if_the_memory_has_no_room_for_a_second_heap() {
+        for (room, is_in_files) in [(1 << 20, true), (1 << 30, false)] {
+            let (folder, spill) = (tempfile::tempdir().unwrap(), Arc::new(Spill::new(Box::new(move || room), 0)));
+            spill.make_room();
+            let files = IndexFiles { folder: folder.path().to_owned(), spill: Some(spill) };
+            let mut lists = Ragged::<u32>::new(1, &Placement::of_field(&files, false));
+            (0..2_000).for_each(|number| _ = lists.add(&[number; 1_000]));
+            (0..500).for_each(|number| lists.remove(number));
+            while lists.compact() {}
+            assert_eq!(lists.usage().file_bytes > 0, is_in_files);
+            assert!((500..2_000).all(|number| lists.get(number) == [number; 1_000]));
+        }
+    }
 
     #[test]
     fn it_agrees_with_a_map_of_vectors_in_memory_and_on_disk() {

@@ -19,7 +19,7 @@ use super::row_file::RowFile;
 use super::segments::Segments;
 
 /// An arena with less memory keeps it: each file takes a mapping.
-const MOVED_BYTES_MIN: u64 = 1 << 20;
+pub(super) const MOVED_BYTES_MIN: u64 = 1 << 20;
 
 /// The parts of a shard's indexes, in the order in which they leave the memory: a search reads some tens of vectors, few values of
 /// fields and ids, some hundred rows of links, and thousands of codes.

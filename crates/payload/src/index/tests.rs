@@ -27,6 +27,17 @@ pub(super) fn facet(index: &FieldIndex, within: Option<&RoaringBitmap>) -> Optio
     Some(hits)
 }
 
+#[test]
+fn a_facet_polls_before_it_copies_each_value() {
+    let spec = Arc::new(FieldSpec::new("k".parse().unwrap(), FieldIndexKind::Keyword(KeywordParams::default())));
+    let (mut index, stop) =
+        (FieldIndex::new(Arc::clone(&spec), Placement::default()), quiver_model::stop::Stop::counting());
+    index.put(Slot(0), spec.select(&Payload(json!({"k": ["a", "b", "c"]}).as_object().unwrap().clone())));
+    assert_eq!((index.facet_until(None, usize::MAX, &stop).unwrap().unwrap().len(), stop.poll_count()), (3, 3));
+    stop.raise();
+    assert!(index.facet_until(None, usize::MAX, &stop).unwrap().is_err());
+}
+
 fn kinds() -> Vec<FieldIndexKind> {
     let integer = |lookup, range| FieldIndexKind::Integer(IntegerParams { lookup, range });
     let text = |phrase_matching, scoring| {

@@ -14,7 +14,7 @@ use quiver_storage::StorageError;
 use super::Applier;
 use crate::lazy_payload::LazyPayload;
 use crate::state::dropped::Dropped;
-use crate::state::field_set::FieldChange;
+use crate::state::field_set::{FieldChange, make_room_for_entries};
 use crate::state::with_scratch;
 
 /// The most points whose IDs and field values are changed under one lock. They are fewer if their new values reach the number of bytes.
@@ -127,6 +127,10 @@ impl Applier {
         // changes.
         let mut later_changes: Vec<FieldChange> =
             slot_changes.iter().map(|change| self.field_change(change, &building, true)).collect::<Result<_, _>>()?;
+        make_room_for_entries(
+            &self.state.files,
+            changes.iter().chain(&later_changes).map(FieldChange::entry_count).sum(),
+        );
         {
             let mut fields = self.state.fields.write();
             let mut ids = self.state.ids.write();

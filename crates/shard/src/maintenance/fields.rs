@@ -14,7 +14,7 @@ use quiver_storage::StorageError;
 
 use super::Maintenance;
 use crate::read::stored_payload_bytes;
-use crate::state::field_set::BuildStep;
+use crate::state::field_set::{BuildStep, make_room_for_entries};
 
 /// The most points that one step adds to an index, under the write lock.
 const BUILD_POINTS_MAX: usize = 128;
@@ -113,6 +113,7 @@ impl Maintenance {
             // A restart would repeat this work, so it counts toward the next checkpoint.
             self.state.field_changes.fetch_add(selected.len() as u64, Ordering::AcqRel);
         }
+        make_room_for_entries(&self.state.files, selected.iter().map(|(_, _, values)| values.entry_count()).sum());
         let last = selected.last().map(|(id, _, _)| id.clone());
         let mut fields = self.state.fields.write();
         let Some(last) = last else {

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use parking_lot::{Mutex, RwLock};
 use quiver_core::index::{Column, RestoringColumn, Stop, VectorSettings};
+use quiver_model::payload::ResultPayload;
 use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
 use quiver_paging::checkpoint::{CheckpointError, Join};
 use quiver_paging::pager::{IndexFiles, Placement};
@@ -33,7 +34,7 @@ use crate::resharding::ReshardingState;
 use crate::state::capacity::Capacity;
 use crate::state::change_clock::ChangeClock;
 use crate::state::dropped::{Dropped, Sweep};
-use crate::state::field_set::{Abandoned, FieldSet, expiry_in};
+use crate::state::field_set::{Abandoned, FieldSet, expiry_in, make_room_for_entries};
 use crate::state::id_ranges::IdRanges;
 use crate::state::lost::LostPoints;
 use crate::state::replaced::Replaced;
@@ -143,6 +144,7 @@ struct Opening<'a> {
     join: Join,
     dropped: Dropped,
     capacity: Capacity,
+    files: IndexFiles,
     slots: Arc<Slots>,
     ids: Ids,
     columns: BTreeMap<VectorName, RestoringColumn>,
@@ -220,6 +222,7 @@ impl<'a> Opening<'a> {
             join,
             dropped: Dropped::load(store)?,
             capacity: Capacity::of(&files.folder),
+            files: files.clone(),
             ids,
             slots,
             columns: BTreeMap::new(),
@@ -352,7 +355,7 @@ impl<'a> Opening<'a> {
                 while let Some(next) = stored.next_if(|next| !matches!(next, Ok((of, _)) if *of > id)) {
                     let (of, payload) = next?;
                     let of_point = self.fields.iter_mut().zip(&stale).filter(|(_, is_stale)| of == id && **is_stale);
-                    of_point.for_each(|(index, _)| index.put(slot, index.spec().select_stored(&payload)));
+                    of_point.for_each(|(index, _)| put_values(index, slot, &payload, &self.files));
                 }
                 self.abandon_exhausted();
             } else if stale.contains(&true) {
@@ -400,7 +403,7 @@ impl<'a> Opening<'a> {
         let keys = specs.iter().flat_map(|spec| spec.payload_keys()).collect();
         for (id, slot) in std::mem::take(&mut self.wanted) {
             let payload = self.store.partial_payload(&id, &keys)?;
-            self.fields.iter_mut().for_each(|index| index.put(slot, index.spec().select_stored(&payload)));
+            self.fields.iter_mut().for_each(|index| put_values(index, slot, &payload, &self.files));
             self.abandon_exhausted();
         }
         Ok(())
@@ -410,6 +413,12 @@ impl<'a> Opening<'a> {
         let exhausted = self.fields.extract_if(.., |field| self.capacity.is_exhausted(field.index().fill()));
         self.abandoned.extend(exhausted.map(|field| Abandoned::of(field.index())));
     }
+}
+
+fn put_values(index: &mut RestoringField, slot: Slot, payload: &ResultPayload, files: &IndexFiles) {
+    let values = index.spec().select_stored(payload);
+    make_room_for_entries(files, values.entry_count());
+    index.put(slot, values);
 }
 
 /// The stored vectors of points that are asked for in the order of their ids, and may be skipped.

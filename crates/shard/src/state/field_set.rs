@@ -104,6 +104,26 @@ pub(crate) enum FieldChange {
     },
 }
 
+impl FieldChange {
+    /// Returns the number of values and tokens that it brings.
+    pub(crate) fn entry_count(&self) -> usize {
+        let FieldChange::Put { values, .. } = self else { return 0 };
+        values.iter().flatten().map(FieldValues::entry_count).sum()
+    }
+}
+
+/// Spills indexes to disk if the memory has no room for so many more values or tokens. Payload indexes cannot do that themselves,
+/// because they are changed under a lock that searches need. The caller does not hold that lock.
+pub(crate) fn make_room_for_entries(files: &IndexFiles, entry_count: usize) {
+    /// This includes the garbage that an entry leaves.
+    const BYTES_PER_ENTRY: usize = 128;
+    /// Smaller changes are left to the periodic measurement.
+    const ENTRIES_MIN: usize = 256;
+    if let Some(spill) = files.spill.as_ref().filter(|_| entry_count >= ENTRIES_MIN) {
+        spill.take(entry_count * BYTES_PER_ENTRY);
+    }
+}
+
 /// A step of building an index.
 pub(crate) struct BuildStep {
     pub(crate) spec: Arc<FieldSpec>,
