@@ -166,6 +166,39 @@ def test_later_rounds_keep_the_hits_that_wider_prefetches_do_not_return(site):
         assert [len(group["hits"]) for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [3] * 4
 
 
+@pytest.mark.parametrize("has_index", [False, True])
+def test_later_rounds_add_missing_groups_but_no_others(site, has_index):
+    start(node := site.node())
+    vector = {"size": 1, "distance": "Euclid"}
+    call(node, "PUT", "/collections/c", {"vectors": {"a": vector, "b": vector}, "hnsw_config": {"m": 0}})
+    for key in ["document", "tags"] * has_index:
+        call(node, "PUT", "/collections/c/index?wait=true", {"field_name": key, "field_schema": "keyword"})
+    tags = {0: ["x"], 1: ["x"], 2: ["x"], 3: ["short"], 2_000: ["short", "y"]}
+    payloads = [{"document": f"long {n % 4}" if n < 100 else str(n), "tags": tags.get(n, ["y"])} for n in range(3_000)]
+    distances = {2_000: 0} | {n: n / 1_000 for n in range(100, 110)}
+    points = [{"id": n, "vector": {"a": [n], "b": [distances.get(n, 1 + n)]}, "payload": payloads[n]} for n in range(3_000)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+
+    def groups(key, limit):
+        body = {"prefetch": {"query": [0], "using": "a"}, "query": [0], "using": "b", "group_by": key, "limit": limit}
+        found = call(node, "POST", "/collections/c/points/query/groups", body)["groups"]
+        return [[hit["id"] for hit in group["hits"]] for group in found]
+
+    assert groups("document", 10) == [[n] for n in range(100, 110)]
+    assert groups("tags", 2) == [[2_000, 3], [0, 1, 2]]
+
+
+def test_a_fusion_fills_indexed_groups_without_wide_searches(site):
+    node, (first, second) = create(site, ROWS), vectors(2, 2)
+    request = {"prefetch": [{"query": query.tolist(), "limit": 100} for query in (first, second)], "query": {"fusion": "rrf"}}
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "pair", "field_schema": "integer"})
+    best, usual = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query", request)["points"])
+    body = request | {"group_by": "pair", "limit": 5, "group_size": 3}
+    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+    assert [len(group["hits"]) for group in found] == [2] * 5 and 0 < reads <= 2 * usual
+    assert found[0]["hits"][0]["score"] == pytest.approx(best[0]["score"], abs=0.01)
+
+
 def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
     """The first prefetch already has 1,000 hits, and they include those of the second. They are all of one group."""
     start(node := site.node())

@@ -59,20 +59,19 @@ impl Engine {
                 return self.gather_one(route, read, options).await;
             }
             let lists = self.run_prefetches(route, level, options).await?;
-            self.rank_prefetched(route, level, &lists, page, options).await
+            let hits = self.rank(route, level, &lists, page, options).await?;
+            self.with_prefetch_scores(route, level, hits, &lists)
         })
     }
 
-    /// Like [`Engine::rank`], and adds the scores of the prefetches if they were asked for.
-    pub(super) async fn rank_prefetched(
+    /// Gives the hits of a level their scores in its prefetches, if these were asked for.
+    pub(super) fn with_prefetch_scores(
         &self,
         route: &CollectionRoute,
         level: &Level,
+        mut hits: Vec<ScoredHit>,
         lists: &[Vec<ScoredHit>],
-        page: Page,
-        options: ReadOptions,
     ) -> Result<Vec<ScoredHit>, Error> {
-        let mut hits = self.rank(route, level, lists, page, options).await?;
         if level.with_prefetch_scores && !lists.is_empty() {
             // Each hit gets an entry for each prefetch, which may be far more than the prefetches have found.
             let bytes = prefetch_scores::bytes(hits.len(), lists.len());

@@ -1,16 +1,17 @@
 //! Groups the hits of a query that cannot simply be asked for more: one with prefetches, an MMR query or a sample.
 //!
-//! The query is repeated with wider prefetches for as long as its groups are not full. Later rounds score only the points that the groups
-//! can use, because one group with few points would otherwise make it score all that the widest prefetches find.
+//! The query is repeated with wider prefetches for as long as its groups are not full. A later round only appends to what each prefetch has
+//! found, so earlier hits keep their ranks. It scores only the points that the groups can use, because one group with few points would
+//! otherwise make it score all that the widest prefetches find.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
 use quiver_model::query::GroupId;
-use quiver_model::{Condition, Filter, PointId};
+use quiver_model::{Filter, PointId};
 
-use super::{GROWTH, Grouping, HitsOfGroup, in_groups, is_indexed, outside_groups};
+use super::{GROWTH, Grouping, HitsOfGroup, Keyed, in_groups, is_indexed, outside_groups};
 use crate::merge::{Page, ScoredHit};
 use crate::query::resolve::{Level, Resolved};
 use crate::route::CollectionRoute;
@@ -21,8 +22,23 @@ const PREFETCH_LIMITS: [usize; 3] = [100, 1_000, 10_000];
 /// Hits that grouping asks of MMR, which compares each candidate with all picked ones.
 const MMR_HITS_MAX: usize = 1_000;
 
-/// The hits of each prefetch of a level.
-type Lists = Vec<Vec<ScoredHit>>;
+/// What a prefetch, or the root, has found in the rounds so far.
+#[derive(Default)]
+struct Found {
+    /// The hits of each of its prefetches.
+    lists: Vec<Vec<ScoredHit>>,
+    below: Vec<Found>,
+}
+
+/// What all levels share in one round.
+#[derive(Clone, Copy)]
+struct Round<'a> {
+    engine: &'a Engine,
+    route: &'a CollectionRoute,
+    options: ReadOptions,
+    /// It is `None` in the first round, in which the groups can use every point.
+    missing: Option<&'a Missing<'a>>,
+}
 
 impl Engine {
     pub(super) async fn grouped_in_rounds(
@@ -36,105 +52,96 @@ impl Engine {
             Resolved::Mmr { .. } => grouping.hit_count().saturating_mul(GROWTH).min(MMR_HITS_MAX),
             _ => usize::MAX,
         };
-        if level.prefetches.is_empty() {
-            return Ok(grouping.groups(&self.keyed(route, &level, limit, grouping, options).await?.hits)?);
-        }
-        let hit_count = |groups: &[HitsOfGroup]| groups.iter().map(|(_, hits)| hits.len()).sum::<usize>();
-        let (mut groups, mut earlier) = (Vec::new(), Lists::new());
-        for (round, least) in PREFETCH_LIMITS.into_iter().enumerate() {
-            if !widen_prefetches(&mut level, least) && round > 0 {
+        let size = |groups: &[HitsOfGroup]| (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum::<usize>());
+        let (mut groups, mut found) = (Vec::new(), Found::default());
+        for (number, least) in PREFETCH_LIMITS.into_iter().enumerate() {
+            if !widen_prefetches(&mut level, least) && number > 0 {
                 continue;
             }
-            let mut lists = match round {
-                0 => self.run_prefetches(route, &level, options).await?,
-                _ => self.usable_prefetches(route, &level, &Missing::new(&groups, grouping), options).await?,
-            };
-            let lengths: Vec<usize> = lists.iter().map(Vec::len).collect();
-            if rescores(&level) {
-                carry_over(&mut lists, earlier, &groups);
+            let missing = (number > 0).then(|| Missing::new(&groups, grouping));
+            let round = Round { engine: self, route, options, missing: missing.as_ref() };
+            let (hits, is_past_threshold) = round.run(&level, limit, &mut found).await?;
+            let mut keyed = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
+            missing.iter().for_each(|missing| missing.leave_out_other_groups(&mut keyed));
+            let new = grouping.groups(&keyed)?;
+            // MMR and a threshold on a fusion may drop earlier hits.
+            if size(&new) >= size(&groups) {
+                groups = new;
             }
-            let hits = self.rank_prefetched(route, &level, &lists, Page { offset: 0, limit }, options).await?;
-            let found = grouping.groups(&self.keys_of(route, &level, &hits, grouping, options).await?.hits)?;
-            if hit_count(&found) >= hit_count(&groups) {
-                groups = found;
-            }
-            let worse_halves = lists.iter().zip(lengths).flat_map(|(list, len)| &list[len / 2..len]);
-            let has_threshold = rescores(&level) && level.core.score_threshold.is_some();
-            if hit_count(&groups) == grouping.hit_count() || (has_threshold && have_many_failed(worse_halves, &hits)) {
+            if is_past_threshold || size(&groups).1 == grouping.hit_count() {
                 break;
             }
-            earlier = lists;
         }
         Ok(groups)
     }
+}
 
-    /// Runs the prefetches of the root in a later round.
-    async fn usable_prefetches(
-        &self,
-        route: &CollectionRoute,
-        root: &Level,
-        missing: &Missing<'_>,
-        options: ReadOptions,
-    ) -> Result<Lists, Error> {
-        // The scores of a fusion depend on the other points that it gets, and a formula may use them.
-        let uses_ranks = matches!(root.core.ranking, Resolved::Formula(_)) && has_fusion(root);
-        // Without an index, a filter would read the payloads of the whole collection.
-        if !rescores(root) || uses_ranks || !is_indexed(route, &missing.grouping.path) {
-            return self.thinned_prefetches(route, root, missing, options).await;
-        }
-        let (mut root, usable) = (root.clone(), missing.filter());
-        for core in root.cores() {
-            let own = core.filter.as_deref().cloned().unwrap_or_default();
-            core.filter = Some(Arc::new(own.merged(usable.clone())));
-            quiver_meter::poll()?;
-        }
-        self.run_prefetches(route, &root, options).await
+impl<'a> Round<'a> {
+    /// Returns the best hits of a level, and whether wider prefetches are unlikely to add any that pass its threshold.
+    fn run<'b>(
+        self,
+        level: &'b Level,
+        limit: usize,
+        found: &'b mut Found,
+    ) -> BoxFuture<'b, Result<(Vec<ScoredHit>, bool), Error>>
+    where
+        'a: 'b,
+    {
+        let (Round { engine, route, options, .. }, page) = (self, Page { offset: 0, limit });
+        Box::pin(async move {
+            if level.prefetches.is_empty() {
+                return Ok((engine.run_level(route, &self.narrowed(level)?, page, options).await?, false));
+            }
+            found.lists.resize_with(level.prefetches.len(), Vec::new);
+            found.below.resize_with(level.prefetches.len(), Found::default);
+            let below = level.prefetches.iter().zip(&mut found.below);
+            let new =
+                try_join_all(below.map(|(prefetch, found)| self.run(prefetch, prefetch.core.limit, found))).await?;
+            found.lists.iter_mut().zip(new).for_each(|(list, (new, _))| append_new(list, new));
+            let thinned = self.thinned(level, &found.lists).await?;
+            let lists = thinned.as_ref().unwrap_or(&found.lists);
+            let hits = engine.rank(route, level, lists, page, options).await?;
+            let worse_halves = lists.iter().flat_map(|list| &list[list.len() / 2..]);
+            let is_past =
+                rescores(level) && level.core.score_threshold.is_some() && have_many_failed(worse_halves, &hits);
+            Ok((engine.with_prefetch_scores(route, level, hits, &found.lists)?, is_past))
+        })
     }
 
-    /// Runs the prefetches of a level. At any depth, points that the groups cannot use are dropped before they would be scored.
-    fn thinned_prefetches<'a>(
-        &'a self,
-        route: &'a CollectionRoute,
-        level: &'a Level,
-        missing: &'a Missing<'_>,
-        options: ReadOptions,
-    ) -> BoxFuture<'a, Result<Lists, Error>> {
-        let thinned = move |below: &'a Level| async move {
-            let page = Page { offset: 0, limit: below.core.limit };
-            let hits = if below.prefetches.is_empty() {
-                self.run_level(route, below, page, options).await?
-            } else {
-                let lists = self.thinned_prefetches(route, below, missing, options).await?;
-                self.rank_prefetched(route, below, &lists, page, options).await?
-            };
-            if !rescores(level) && !matches!(level.core.ranking, Resolved::Mmr { .. }) {
-                return Ok(hits);
-            }
-            let keyed = self.keys_of(route, below, &hits, missing.grouping, options).await?.hits.into_iter();
-            Ok(keyed.filter(|(hit, own)| missing.can_use(hit, own)).map(|(hit, _)| hit).collect())
-        };
-        Box::pin(try_join_all(level.prefetches.iter().map(thinned)))
+    /// Restricts a search to the points that the groups can use. Without an index, that would read the payloads of the whole collection.
+    fn narrowed(self, level: &Level) -> Result<Level, Error> {
+        let mut level = level.clone();
+        if let Some(missing) = self.missing.filter(|missing| is_indexed(self.route, &missing.grouping.path)) {
+            let own = level.core.filter.as_deref().cloned().unwrap_or_default();
+            Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.merged(missing.filter())));
+            quiver_meter::poll()?;
+        }
+        Ok(level)
+    }
+
+    /// Returns the lists without the points that the groups cannot use, if the level would score each of them.
+    async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Vec<Vec<ScoredHit>>>, Error> {
+        let scores_each = rescores(level) || matches!(level.core.ranking, Resolved::Mmr { .. });
+        let Some(missing) = self.missing.filter(|_| scores_each) else { return Ok(None) };
+        let mut thinned = Vec::with_capacity(lists.len());
+        for (prefetch, list) in level.prefetches.iter().zip(lists) {
+            let keyed = self.engine.keys_of(self.route, prefetch, list, missing.grouping, self.options).await?.hits;
+            thinned
+                .push(keyed.into_iter().filter(|(hit, own)| missing.can_use(hit, own)).map(|(hit, _)| hit).collect());
+        }
+        Ok(Some(thinned))
     }
 }
 
 /// Whether a level gives each hit of its prefetches a new score that does not depend on the other hits.
 fn rescores(level: &Level) -> bool {
-    !level.prefetches.is_empty()
-        && matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
+    matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
 }
 
-fn has_fusion(level: &Level) -> bool {
-    matches!(level.core.ranking, Resolved::Fusion(_)) || level.prefetches.iter().any(has_fusion)
-}
-
-/// Adds the hits of the groups to the lists that had them in the earlier round. A wider sample, for example, need not find them again.
-fn carry_over(lists: &mut Lists, earlier: Lists, groups: &[HitsOfGroup]) {
-    let kept: HashSet<_> = groups.iter().flat_map(|(_, hits)| hits).map(ScoredHit::point).collect();
-    for (list, mut earlier) in lists.iter_mut().zip(earlier) {
-        let present: HashSet<_> = list.iter().map(ScoredHit::point).collect();
-        earlier.retain(|hit| kept.contains(&hit.point()) && !present.contains(&hit.point()));
-        list.extend(earlier);
-    }
+fn append_new(list: &mut Vec<ScoredHit>, mut new: Vec<ScoredHit>) {
+    let present: HashSet<_> = list.iter().map(ScoredHit::point).collect();
+    new.retain(|hit| !present.contains(&hit.point()));
+    list.extend(new);
 }
 
 /// Whether there are enough candidates to judge by, and none of them is among the `hits`.
@@ -183,15 +190,18 @@ impl<'a> Missing<'a> {
         self.kept.contains(&hit.id) || groups.iter().any(is_open)
     }
 
-    /// Returns a filter that all points pass that the groups can use.
+    /// Returns a filter that all further points pass that the groups can use.
     fn filter(&self) -> Filter {
-        let open = match &self.short {
+        match &self.short {
             Some(short) => in_groups(&self.grouping.path, short.iter().copied()),
             None => outside_groups(&self.grouping.path, self.full.iter().copied()),
-        };
-        Filter {
-            should: vec![Condition::Filter(Box::new(open)), Condition::HasId(self.kept.clone())],
-            ..Filter::default()
+        }
+    }
+
+    /// If there is no room for new groups, a point must not bring one that it is in too. Its other points have not been scored.
+    fn leave_out_other_groups(&self, hits: &mut Keyed) {
+        if let Some(short) = &self.short {
+            hits.iter_mut().for_each(|(_, own)| own.retain(|id| short.contains(id) || self.full.contains(id)));
         }
     }
 }
