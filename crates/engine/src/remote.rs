@@ -8,8 +8,8 @@
 //! - No search thread waits for another node.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use futures::StreamExt;
@@ -17,6 +17,7 @@ use futures::stream::FuturesUnordered;
 use quiver_cluster::{Collection, NodeId};
 use quiver_control::{ALL_LOST, Overload, PeerRequest, ReadKind, RemoteShard, RunningShard, decode, encode};
 use quiver_core::index::{ExpectedDistances, Stop};
+use quiver_core::memory::Memory;
 use quiver_model::{Path, ShardId};
 use quiver_peer::PeerClients;
 use quiver_raft::Peer;
@@ -111,6 +112,9 @@ impl<A: ShardRead> EncodedReads<A> {
 /// A response between nodes needs a few more bytes than its parts.
 const PARTS_BYTES_MAX: usize = quiver_peer::ANSWER_BYTES_MAX - 1_024;
 
+/// A smaller response is decoded without a check of the memory.
+const UNCHECKED_BYTES_MAX: usize = 256 << 10;
+
 /// Format version of what follows the parts of an answer.
 const PLANS_FORMAT: u8 = 1;
 
@@ -125,7 +129,7 @@ enum ReplicaFailure {
 }
 
 impl Engine {
-    /// Reads a remote shard of a route. If its node lacks the memory, the read is repeated while the request has no other one in flight.
+    /// Reads a remote shard of a route. If either node lacks the memory, the read is repeated while the request has no other one in flight.
     /// Otherwise the reads of one request could refuse each other at every retry.
     pub(crate) async fn read_remote_of_route<A: ShardRead>(
         &self,
@@ -212,7 +216,7 @@ impl Engine {
         let mut others = shard.replicas.iter();
         let mut waiting = FuturesUnordered::new();
         let mut last = unavailable(ALL_LOST.to_owned());
-        waiting.extend(others.next().map(|peer| read_replica(clients, peer, request(), until, what)));
+        waiting.extend(others.next().map(|peer| read_replica((clients, self.memory()), peer, request(), until, what)));
         loop {
             let answer = match others.len() {
                 0 => waiting.next().await,
@@ -247,7 +251,7 @@ impl Engine {
                 None => {}
             }
             match others.next() {
-                Some(peer) => waiting.push(read_replica(clients, peer, request(), until, what)),
+                Some(peer) => waiting.push(read_replica((clients, self.memory()), peer, request(), until, what)),
                 None if waiting.is_empty() && Instant::now() >= until => return Err(Error::Timeout { what }),
                 None if waiting.is_empty() => return Err(last),
                 None => {}
@@ -364,7 +368,7 @@ fn has_small_response(request: &PeerRequest) -> bool {
 }
 
 async fn read_replica(
-    clients: &PeerClients,
+    (clients, memory): (&PeerClients, &Arc<Memory>),
     peer: &Peer,
     request: PeerRequest,
     until: Instant,
@@ -375,15 +379,22 @@ async fn read_replica(
     let is_small = has_small_response(&request);
     drop(request);
     quiver_meter::disown(body.capacity());
+    // The transport and the decoding copy a response as often as the log copies a request.
+    let reservation = (!is_small).then(|| Arc::new((memory.request(), OnceLock::new())));
     let exchange = pin!(async {
-        match is_small {
-            true => clients.read(peer, body, within).await,
-            false => Box::pin(clients.call(peer, body, within)).await,
-        }
+        let Some(reservation) = reservation.clone() else { return clients.read(peer, body, within).await };
+        let admit = move |bytes| reservation.1.get_or_init(|| reservation.0.add_body(bytes)).is_ok();
+        Box::pin(clients.call_admitting(peer, body, within, admit)).await
     });
-    let answer =
-        quiver_meter::uncharged(exchange).await.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
+    let answer = quiver_meter::uncharged(exchange).await;
+    if let Some(Err(refusal)) = reservation.as_ref().and_then(|reservation| reservation.1.get()) {
+        return Err(ReplicaFailure::Final((*refusal).into()));
+    }
+    let answer = answer.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
     quiver_meter::adopt(answer.capacity());
+    if answer.len() > UNCHECKED_BYTES_MAX {
+        quiver_meter::check_room_for(answer.len() as u64).map_err(|refusal| ReplicaFailure::Final(refusal.into()))?;
+    }
     let answer = match has_barrier {
         true => decode::<LatestReply>(&answer).map(|reply| reply.map(|(index, read)| (Some(index), read))),
         false => decode::<ReadReply>(&answer).map(|reply| reply.map(|read| (None, read))),

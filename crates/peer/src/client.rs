@@ -20,8 +20,9 @@ use tokio::time::{Instant, timeout};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status, Streaming};
-use tower::service_fn;
+use tower::{ServiceExt, service_fn};
 
+use crate::admitted::AdmittedBody;
 use crate::connect::{ENCRYPTED, connect, insists_on_encryption};
 use crate::exchange::Exchange;
 use crate::pb::answer::Outcome;
@@ -164,14 +165,40 @@ impl Connection {
     where
         F: Future<Output = Result<T, Status>>,
     {
+        self.call_on_channel(|channel| {
+            let client = PeerClient::with_interceptor(channel, CredentialsInterceptor(self.credentials.clone()));
+            call(client.max_decoding_message_size(ANSWER_BYTES_MAX).max_encoding_message_size(REQUEST_BYTES_MAX))
+        })
+        .await
+    }
+
+    /// Like [`Connection::call`], for one request whose response has to be admitted.
+    async fn ask(
+        &self,
+        call: pb::Call,
+        admit: impl FnOnce(usize) -> bool + Clone + Unpin + Send + 'static,
+    ) -> Result<pb::Answer, Status> {
+        self.call_on_channel(|channel| async move {
+            let admitted = |body| tonic::body::Body::new(AdmittedBody::new(body, admit));
+            let channel = channel.map_response(|response: hyper::Response<_>| response.map(admitted));
+            let client = PeerClient::with_interceptor(channel, CredentialsInterceptor(self.credentials.clone()));
+            let mut client =
+                client.max_decoding_message_size(ANSWER_BYTES_MAX).max_encoding_message_size(REQUEST_BYTES_MAX);
+            Ok(client.ask(call).await?.into_inner())
+        })
+        .await
+    }
+
+    async fn call_on_channel<T, F>(&self, call: impl FnOnce(Channel) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
         let (number, channel) = self.channel();
         let channel = channel.await.map_err(|why| {
             self.forget(number);
             undelivered(why)
         })?;
-        let client = PeerClient::with_interceptor(channel, CredentialsInterceptor(self.credentials.clone()));
-        let client = client.max_decoding_message_size(ANSWER_BYTES_MAX).max_encoding_message_size(REQUEST_BYTES_MAX);
-        call(client).await.inspect_err(|status| {
+        call(channel).await.inspect_err(|status| {
             if is_undelivered(status) {
                 self.forget(number);
             }
@@ -250,11 +277,20 @@ impl PeerClients {
     /// Sends a request that does not concern a Raft group to another node's [`crate::RequestHandler`], with a timeout of `within`.
     /// Dropping the future also cancels it there.
     pub async fn call(&self, to: &Peer, body: Vec<u8>, within: Duration) -> Result<Vec<u8>, TransportError> {
+        self.call_admitting(to, body, within, |_| true).await
+    }
+
+    /// Like [`PeerClients::call`]. It fails without receiving the response if `admit` returns false for its size.
+    pub async fn call_admitting(
+        &self,
+        to: &Peer,
+        body: Vec<u8>,
+        within: Duration,
+        admit: impl FnOnce(usize) -> bool + Clone + Unpin + Send + 'static,
+    ) -> Result<Vec<u8>, TransportError> {
         let (connections, node) = (self.connections(to)?, to.id);
-        let call = new_call(node, body, within);
-        let asked = connections.calls.call(|mut client: Client| async move { client.ask(call).await });
-        let answer = timeout(within, asked).await.map_err(|_| late(node, within))?;
-        from_answer(node, answer.map(tonic::Response::into_inner))
+        let asked = connections.calls.ask(new_call(node, body, within), admit);
+        from_answer(node, timeout(within, asked).await.map_err(|_| late(node, within))?)
     }
 
     /// Like [`PeerClients::call`], but cheaper for frequent small requests. The request may be executed twice.

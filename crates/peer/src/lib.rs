@@ -16,6 +16,7 @@
 //! Not here: the content of the messages, which is opaque.
 
 mod connect;
+mod admitted;
 mod client;
 mod exchange;
 mod locations;
