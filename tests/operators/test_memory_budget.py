@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import json
+import random
 import re
 import socket
 import subprocess
@@ -389,3 +390,28 @@ def test_large_entries_are_not_held_for_a_node_that_is_down(site):
     start(absent)
     eventually(lambda: absent.ids("c", local=True) == list(range(200)))
     assert max(map(peak_mib, nodes)) < LIMIT_MIB
+
+
+def test_points_of_other_nodes_are_refused_before_they_arrive(site):
+    first, other = nodes = connect_nodes([limited(site.node()), site.node()])
+    start(*nodes)
+    wait_for_voters(nodes)
+    call(other, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "sharding_method": "custom"})
+    key = {"shard_key": "a", "shards_number": 2, "replication_factor": 1, "placement": [other.peer_id()]}
+    call(other, "PUT", "/collections/c/shards", key)
+    for number in range(0, 240, 10):
+        other.write("c", range(number, number + 10), "a", {"text": "x" * 1_000_000})
+    assert len(call(first, "POST", f"{POINTS}/scroll", {"limit": 40})["points"]) == 40
+    refuses(first, f"{POINTS}/scroll", {"limit": 240})
+    assert peak_mib(first) < LIMIT_MIB
+
+
+def test_a_snapshot_with_very_large_payloads_is_recovered(node):
+    call(node, "PUT", "/collections/large", {"vectors": {"size": 2, "distance": "Dot"}})
+    text = random.Random(0).randbytes(16_000_000).hex()
+    for number in range(8):
+        node.write("large", [number], payload={"text": text})
+    name = call(node, "POST", "/collections/large/snapshots")["name"]
+    call(node, "PUT", "/collections/again/snapshots/recover", {"location": f"large/{name}"})
+    with_text = {"filter": {"must_not": {"is_empty": {"key": "text"}}}}
+    assert eventually(lambda: call(node, "POST", "/collections/again/points/count", with_text))["count"] == 8

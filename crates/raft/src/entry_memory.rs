@@ -33,7 +33,9 @@ pub(crate) struct EntryMemory {
 /// A number of bytes that groups share in the order in which they ask. Entries that are larger than all of it take all of it.
 #[derive(Clone)]
 pub(crate) struct Allowance {
-    free: Arc<Semaphore>,
+    ordinary: Arc<Semaphore>,
+    /// Entries of more than a quarter of the bytes have as many again, so that ordinary ones never queue behind them.
+    large: Arc<Semaphore>,
     bytes_max: u32,
 }
 
@@ -41,14 +43,14 @@ pub(crate) struct Allowance {
 pub(crate) type Share = OwnedSemaphorePermit;
 
 impl EntryMemory {
-    /// `bytes_max` are for applying. Each other node gets half as many, because entries are copied when they are sent.
+    /// `bytes_max` are for applying. Each other node gets a quarter as many, because entries are copied when they are sent.
     pub(crate) fn new(logs: Weak<LogDb>, bytes_max: usize) -> EntryMemory {
         let (reads, applying) = (Arc::new(Semaphore::new(READS_MAX)), Allowance::new(bytes_max));
         EntryMemory { logs, reads, applying, sending: Mutex::default() }
     }
 
     pub(crate) fn sending_to(&self, node: NodeId) -> Allowance {
-        let new = || Allowance::new(self.applying.bytes_max as usize / 2);
+        let new = || Allowance::new(self.applying.bytes_max as usize / 4);
         self.sending.lock().entry(node).or_insert_with(new).clone()
     }
 
@@ -73,16 +75,21 @@ impl EntryMemory {
 impl Allowance {
     fn new(bytes_max: usize) -> Allowance {
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX).max(1);
-        Allowance { free: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max }
+        let [ordinary, large] = [(); 2].map(|()| Arc::new(Semaphore::new(bytes_max as usize)));
+        Allowance { ordinary, large, bytes_max }
+    }
+
+    fn free_for(&self, bytes: usize) -> Arc<Semaphore> {
+        Arc::clone(if bytes <= self.bytes_max as usize / 4 { &self.ordinary } else { &self.large })
     }
 
     /// Returns `None` if the caller has to [wait](Allowance::take).
     pub(crate) fn try_take(&self, bytes: usize) -> Option<Share> {
-        Arc::clone(&self.free).try_acquire_many_owned(self.capped(bytes)).ok()
+        self.free_for(bytes).try_acquire_many_owned(self.capped(bytes)).ok()
     }
 
     pub(crate) async fn take(&self, bytes: usize) -> io::Result<Share> {
-        Arc::clone(&self.free).acquire_many_owned(self.capped(bytes)).await.map_err(io_error)
+        self.free_for(bytes).acquire_many_owned(self.capped(bytes)).await.map_err(io_error)
     }
 
     pub(crate) fn covers(&self, share: &Share, bytes: usize) -> bool {
@@ -99,4 +106,23 @@ pub(crate) fn large_bytes(entries: &[Entry]) -> Option<usize> {
     let bytes =
         |entry: &Entry| if let EntryPayload::Normal(command) = &entry.payload { command.bytes.len() } else { 0 };
     Some(entries.iter().map(bytes).sum()).filter(|bytes| *bytes > LARGE_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn ordinary_entries_wait_only_for_each_other() {
+        let allowance = Allowance::new(100);
+        let held = allowance.try_take(30).unwrap();
+        let mut largest = Box::pin(allowance.take(1_000));
+        assert!((&mut largest).now_or_never().is_none());
+        let ordinary: Vec<_> = (0..5).map(|_| allowance.try_take(25)).collect();
+        assert_eq!(ordinary.iter().flatten().count(), 4);
+        drop(held);
+        assert!(largest.now_or_never().is_some());
+    }
 }

@@ -6,9 +6,10 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use quiver_model::ShardId;
 use quiver_storage::{LogDb, StorageError};
@@ -127,8 +128,20 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        // Not limited: openraft looks for memberships here when it starts, 64 entries at a time, and would overlook those left out.
-        self.entries(indexes(&range), u64::MAX).await
+        // openraft looks only for IDs and memberships here, 64 entries at a time, whose commands could take gigabytes. It would apply them
+        // only if the store implemented `read_committed`.
+        let (mut rest, mut all) = (indexes(&range), Vec::new());
+        loop {
+            let mut chunk = self.entries(rest.clone(), READ_BYTES_MAX).await?;
+            let Some(last) = chunk.last() else { return Ok(all) };
+            rest.start = last.log_id.index + 1;
+            for entry in &mut chunk {
+                if let EntryPayload::Normal(command) = &mut entry.payload {
+                    command.bytes = Bytes::new();
+                }
+            }
+            all.append(&mut chunk);
+        }
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {

@@ -36,6 +36,22 @@ fn numbers(commands: impl IntoIterator<Item = u32>) -> Vec<Vec<u8>> {
     commands.into_iter().map(|command| command.to_be_bytes().to_vec()).collect()
 }
 
+#[tokio::test]
+async fn the_scan_for_memberships_holds_no_commands_and_its_entries_are_never_applied() {
+    use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
+    let (_folder, mut store, _) = SuiteBuilder.build().await.unwrap();
+    let entry = |index: u64, bytes: usize| crate::encoding::Entry {
+        log_id: crate::encoding::log_id(crate::term::Term(1), index),
+        payload: openraft::EntryPayload::Normal(crate::encoding::Command { id: None, bytes: vec![7; bytes].into() }),
+    };
+    store.blocking_append((0..5).map(|index| entry(index, 3 << 20))).await.unwrap();
+    let scanned = store.try_get_log_entries(..).await.unwrap();
+    assert_eq!(scanned.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
+    assert_eq!(crate::entry_memory::large_bytes(&scanned), None);
+    store.save_committed(Some(scanned[4].log_id)).await.unwrap();
+    assert_eq!(store.read_committed().await.unwrap(), None);
+}
+
 struct SuiteBuilder;
 
 impl StoreBuilder<Types, LogStore, Applier, TempDir> for SuiteBuilder {

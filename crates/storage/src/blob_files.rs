@@ -1,4 +1,4 @@
-//! The blob files of `kvdb`: how much garbage each has, and its records.
+//! The blob files of both databases: how much garbage each has, and its records.
 //!
 //! RocksDB deletes a blob file when nothing in it is in use. It can move the values of the oldest files, but not those of a file that is
 //! chosen by its garbage, and it has no call that lists the keys of a file. So the files are read here. Their records only say which keys
@@ -10,41 +10,41 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rocksdb::properties;
+use rocksdb::{Options, properties};
 
-use super::{PAYLOADS, VECTORS};
 use crate::StorageError;
+use crate::point_db::VECTORS;
 use crate::rocks::Rocks;
 
 const FILE_HEADER_BYTES: i64 = 30;
 /// The lengths of the key and of the value, an expiration time, and two checksums.
 const RECORD_HEADER_BYTES: usize = 32;
 const READ_BYTES: usize = 256 << 10;
-const FOOTER_BYTES: u64 = 32;
+pub(crate) const FOOTER_BYTES: u64 = 32;
 /// The first bytes of a footer.
 const MAGIC: [u8; 4] = 0x0024_8f37_u32.to_le_bytes();
 
 /// A key and its value.
-pub(super) type Record = (Vec<u8>, Vec<u8>);
+pub(crate) type Record = (Vec<u8>, Vec<u8>);
 
 /// One blob file.
-pub(super) struct BlobFile {
+pub(crate) struct BlobFile {
     /// Newer files have higher ones.
-    pub(super) number: u64,
-    pub(super) path: PathBuf,
+    pub(crate) number: u64,
+    pub(crate) path: PathBuf,
     record_count: u64,
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// Of values that are deleted or overwritten. They count once a compaction has removed their keys.
-    pub(super) garbage_bytes: u64,
+    pub(crate) garbage_bytes: u64,
 }
 
 impl BlobFile {
     /// Returns the files of the vectors that are in use, oldest first.
-    pub(super) fn all(rocks: &Rocks) -> Result<Vec<BlobFile>, StorageError> {
+    pub(crate) fn all(rocks: &Rocks) -> Result<Vec<BlobFile>, StorageError> {
         BlobFile::of_family(rocks, VECTORS)
     }
 
-    pub(super) fn of_family(rocks: &Rocks, family: &'static str) -> Result<Vec<BlobFile>, StorageError> {
+    fn of_family(rocks: &Rocks, family: &'static str) -> Result<Vec<BlobFile>, StorageError> {
         let text = rocks.db.property_value_cf(rocks.family(family), properties::SSTABLES);
         let text = text.map_err(|error| rocks.error(&error))?.unwrap_or_default();
         let parse = |line: &str| {
@@ -61,23 +61,23 @@ impl BlobFile {
         Ok(text.lines().filter_map(parse).collect())
     }
 
-    pub(super) fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.garbage_bytes)
     }
 
     /// Returns the offset at which its records end.
-    pub(super) fn file_bytes(&self) -> u64 {
+    pub(crate) fn file_bytes(&self) -> u64 {
         FILE_HEADER_BYTES as u64 + self.bytes
     }
 
     /// Whether at least one byte in so many is garbage.
-    pub(super) fn has_garbage(&self, one_in: u64) -> bool {
+    pub(crate) fn has_garbage(&self, one_in: u64) -> bool {
         self.garbage_bytes * one_in >= self.bytes
     }
 
     /// Its records, garbage included. They end early if the file cannot be read: RocksDB may have deleted it by now, and damage is
     /// reported by those who read the points.
-    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
         let open = || {
             let mut file = BufReader::with_capacity(READ_BYTES, File::open(&self.path)?);
             file.seek_relative(FILE_HEADER_BYTES).map(|()| file)
@@ -87,7 +87,7 @@ impl BlobFile {
     }
 
     /// Returns the same records, each with the offset of its value.
-    pub(super) fn records_with_offsets(&self) -> impl Iterator<Item = (Record, u64)> {
+    pub(crate) fn records_with_offsets(&self) -> impl Iterator<Item = (Record, u64)> {
         self.records().scan(FILE_HEADER_BYTES as u64, |end, (key, value)| {
             *end += (RECORD_HEADER_BYTES + key.len() + value.len()) as u64;
             let offset = *end - value.len() as u64;
@@ -109,16 +109,34 @@ impl BlobFile {
     }
 }
 
+/// Gives each very large value of a column family a file of its own, which RocksDB deletes with the value's key. Compactions and scans hold
+/// one block of each table that they merge, so such values in the tables could take all memory.
+pub(crate) fn separate_large_values(family: &mut Options) {
+    const BYTES_MIN: u64 = 4 << 20;
+    family.set_enable_blob_files(true);
+    family.set_min_blob_size(BYTES_MIN);
+    family.set_blob_file_size(1);
+}
+
+/// Returns the size of a column family's blob files, garbage included.
+pub(crate) fn total_bytes(rocks: &Rocks, family: &'static str) -> Result<u64, StorageError> {
+    Ok(BlobFile::of_family(rocks, family)?.iter().map(|file| file.bytes).sum())
+}
+
 /// Returns the paths of all blob files in a directory.
-pub(super) fn list(directory: &Path) -> BTreeSet<PathBuf> {
+pub(crate) fn list(directory: &Path) -> BTreeSet<PathBuf> {
     let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).collect()
 }
 
 /// Removes the files that were being written during a crash. RocksDB keeps a file without a footer forever, with the deleted vectors in it.
 /// `found` must have been listed before the database was opened, so that it has no file that is being written now.
-pub(super) fn remove_unfinished(rocks: &Rocks, mut found: BTreeSet<PathBuf>) -> Result<(), StorageError> {
-    for family in [PAYLOADS, VECTORS] {
+pub(crate) fn remove_unfinished(
+    rocks: &Rocks,
+    families: &[&'static str],
+    mut found: BTreeSet<PathBuf>,
+) -> Result<(), StorageError> {
+    for family in families {
         BlobFile::of_family(rocks, family)?.iter().for_each(|used| _ = found.remove(&used.path));
     }
     for path in found.iter().filter(|path| has_footer(path).is_ok_and(|has_footer| !has_footer)) {
@@ -132,35 +150,4 @@ fn has_footer(path: &Path) -> io::Result<bool> {
     let (file, mut first) = (File::open(path)?, [0; MAGIC.len()]);
     let start = file.metadata()?.len().checked_sub(FOOTER_BYTES).filter(|start| *start >= FILE_HEADER_BYTES as u64);
     start.map_or(Ok(false), |start| file.read_exact_at(&mut first, start).map(|()| first == MAGIC))
-}
-
-#[cfg(test)]
-mod tests {
-    use quiver_model::ShardId;
-
-    use super::*;
-    use crate::point_db::tests::{contents, crashed_copy, filled, open};
-
-    #[test]
-    fn a_start_removes_unfinished_files_but_not_a_used_one_with_a_corrupted_footer() {
-        let directory = tempfile::tempdir().unwrap();
-        let db = open(directory.path());
-        filled(&db.shard(ShardId(1)), 100);
-        db.flush().unwrap();
-        let crashed = crashed_copy(directory.path(), &db);
-        let files = crashed.path().join("db");
-        let used = list(&files);
-        let bytes = fs::read(used.first().unwrap()).unwrap();
-        for (number, len) in [(900, 0), (901, 40), (902, bytes.len() / 2)] {
-            fs::write(files.join(format!("{number:06}.blob")), &bytes[..len]).unwrap();
-        }
-        let reopened = open(crashed.path());
-        assert_eq!(list(&files), used);
-        assert!(contents(&reopened.shard(ShardId(1))) == contents(&db.shard(ShardId(1))));
-
-        let file = File::options().write(true).open(used.first().unwrap()).unwrap();
-        file.write_all_at(&[0; 4], bytes.len() as u64 - FOOTER_BYTES).unwrap();
-        remove_unfinished(&reopened.store.rocks, used.clone()).unwrap();
-        assert_eq!(list(&files), used);
-    }
 }

@@ -12,6 +12,7 @@
 //! What it deliberately does not do: know Raft (log entries, votes and positions are opaque bytes), start threads
 //! (RocksDB has its own), or decide when to flush (`raft` does) and when to free disk space (`control` does).
 
+mod blob_files;
 mod compaction;
 mod erasure;
 pub mod error;

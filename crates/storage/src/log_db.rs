@@ -30,7 +30,7 @@ use crate::error::{Faults, StorageError};
 use crate::rocks::{DB_FOLDER, DbMemory, DbSettings, Rocks, Schema, common_options, family_options, from_io};
 use crate::synced::{Durable, SyncedMark};
 use crate::values::{self, DecodeError};
-use crate::{erasure, keys, log_file, zeros};
+use crate::{blob_files, erasure, keys, log_file, zeros};
 
 const LOG: &str = "log";
 const META: &str = "meta";
@@ -101,7 +101,9 @@ impl LogDb {
             }
             Ok((Rocks::open(folder, settings, schema(settings))?, durable))
         };
+        let found = blob_files::list(&db_folder);
         let (rocks, durable) = zeros::open_without_zeros(&db_folder, &open)?;
+        blob_files::remove_unfinished(&rocks, &[LOG], found)?;
         let logs = Mutex::new(verify_logs(&rocks, &mut |_| true)?);
         let synced = SyncedMark::open(folder, &rocks, durable)?;
         let logs = LogDb {
@@ -539,6 +541,9 @@ fn schema(settings: &DbSettings) -> Schema {
     let families = [LOG, META].map(|name| {
         let mut family = family_options(settings, (name == META).then_some(&cache), name == META);
         family.set_compression_type(DBCompressionType::None);
+        if name == LOG {
+            blob_files::separate_large_values(&mut family);
+        }
         (name, family)
     });
     Schema { families: families.into(), options, damaged_advice: ADVICE, spared_families: &[] }

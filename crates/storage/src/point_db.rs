@@ -18,7 +18,6 @@
 //! applies).
 
 mod batch;
-mod blob_files;
 mod bulk;
 mod dump;
 mod erase_deleted;
@@ -43,7 +42,7 @@ use rocksdb::{Cache, DBCompressionType, Options, Range, WriteBatch};
 use crate::error::{Faults, StorageError};
 use crate::rocks::{DB_FOLDER, DbMemory, DbSettings, Rocks, Schema, common_options, family_options, from_io};
 use crate::values::{self, DecodeError};
-use crate::{erasure, keys, zeros};
+use crate::{blob_files, erasure, keys, zeros};
 use scan::Scan;
 use shard_store::ShardCopy;
 use vector_reads::Locations;
@@ -57,16 +56,12 @@ pub use view::ReadView;
 
 const IDS: &str = "ids";
 const PAYLOADS: &str = "payloads";
-const VECTORS: &str = "vectors";
+pub(crate) const VECTORS: &str = "vectors";
 const META: &str = "meta";
 const FAMILIES: [&str; 4] = [IDS, PAYLOADS, VECTORS, META];
 
 /// Vectors of at least this many bytes are stored in blob files, which compactions do not rewrite.
 const BLOB_BYTES_MIN: u64 = 1024;
-
-/// A payload of at least this many bytes gets a blob file of its own, which RocksDB deletes with the payload's key. Compactions and scans
-/// hold one block of each table that they merge, so large payloads in the tables could take all memory.
-const PAYLOAD_FILE_BYTES_MIN: u64 = 4 << 20;
 
 /// Share of the blob files, oldest first, whose live values compactions move to new files. When random points are
 /// updated, 0.1 writes 1.4 bytes per new byte and takes twice the space of the live data; 0.25, RocksDB's default,
@@ -144,7 +139,7 @@ impl PointDb {
         if is_damaged {
             points.damaged("corruption was found earlier, so deleting points does not free disk space".to_owned());
         } else {
-            blob_files::remove_unfinished(&points.store.rocks, blob_files)?;
+            blob_files::remove_unfinished(&points.store.rocks, &FAMILIES, blob_files)?;
         }
         Ok(points)
     }
@@ -426,9 +421,7 @@ fn schema(settings: &DbSettings, compacts: bool) -> Schema {
             // binary search. The files stay the same.
             let search = "block_based_table_factory={index_block_search_type=kInterpolation}";
             family = family.get_options_from_string(search).unwrap_or(family);
-            family.set_enable_blob_files(true);
-            family.set_min_blob_size(PAYLOAD_FILE_BYTES_MIN);
-            family.set_blob_file_size(1);
+            blob_files::separate_large_values(&mut family);
             family.set_blob_compression_type(DBCompressionType::Lz4);
         }
         family.set_disable_auto_compactions(!compacts);

@@ -506,9 +506,11 @@ fn from_rocks(folder: &Path, error: &rocksdb::Error, advice: &'static str) -> St
         return StorageError::OutOfDisk { path: folder.to_owned() };
     }
     let path = file_in_message(folder, &message);
-    match error.kind() {
-        ErrorKind::Corruption => StorageError::Damaged { path, what: message, advice },
-        _ => StorageError::Failed { path, what: message },
+    // RocksDB opens blob files only when it reads them, so a start does not notice that one is missing.
+    let lacks_blobs = path.extension().is_some_and(|extension| extension == "blob") && message.contains("No such file");
+    match error.kind() == ErrorKind::Corruption || lacks_blobs {
+        true => StorageError::Damaged { path, what: message, advice },
+        false => StorageError::Failed { path, what: message },
     }
 }
 

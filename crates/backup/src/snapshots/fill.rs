@@ -168,6 +168,10 @@ impl Snapshots {
                 Some(Item::Points(command)) => {
                     let command = named_for_log(&route.collection.config, command).ok_or_else(file_changed)?;
                     proposals.push(self.propose_until_applied(&route, shard, command));
+                    // Taking the next block first would let the reader get one more block ahead.
+                    if !is_small {
+                        proposals.try_next().await?;
+                    }
                 }
                 other => return Ok(other),
             }

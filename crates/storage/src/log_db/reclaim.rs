@@ -5,7 +5,7 @@ use quiver_model::stop::Stop;
 
 use super::{LOG, LogDb};
 use crate::compaction::{KeyRange, Rewrite};
-use crate::{StorageError, erasure, keys, zeros};
+use crate::{StorageError, blob_files, erasure, keys, zeros};
 
 /// What the files have for an entry beside its bytes, at most.
 const ENTRY_OVERHEAD_BYTES: u64 = 80;
@@ -54,7 +54,8 @@ impl LogDb {
         let live_bytes = self.entry_bytes() + entry_count * ENTRY_OVERHEAD_BYTES;
         let write_ahead_logs = zeros::write_ahead_logs(self.rocks.folder());
         let fresh_bytes: u64 = write_ahead_logs.iter().filter_map(|log| log.metadata().ok()).map(|log| log.len()).sum();
-        let garbage_bytes = (self.rocks.tables(LOG)?.bytes() + fresh_bytes).saturating_sub(live_bytes);
+        let flushed_bytes = self.rocks.tables(LOG)?.bytes() + blob_files::total_bytes(&self.rocks, LOG)?;
+        let garbage_bytes = (flushed_bytes + fresh_bytes).saturating_sub(live_bytes);
         Ok(garbage_bytes >= GARBAGE_BYTES_MIN.max(live_bytes / 2))
     }
 }

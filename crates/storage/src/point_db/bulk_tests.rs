@@ -5,7 +5,7 @@ use std::path::Path;
 use quiver_model::MultiVector;
 
 use super::*;
-use crate::point_db::blob_files::BlobFile;
+use crate::blob_files::BlobFile;
 use crate::point_db::tests::{contents, crashed_copy, filled, open, vector};
 use crate::{DenseVectors, PointDb};
 

@@ -6,9 +6,9 @@
 use quiver_model::ShardId;
 use quiver_model::stop::Stop;
 
-use super::blob_files::BlobFile;
 use super::reclaim::{POINT_FAMILIES, ROUND_BYTES};
 use super::{PointDb, VECTORS};
+use crate::blob_files::BlobFile;
 use crate::compaction::{KeyRange, Rewrite};
 use crate::{StorageError, keys};
 

@@ -13,8 +13,8 @@ use quiver_model::ShardId;
 use quiver_model::stop::Stop;
 use rocksdb::{WriteBatch, properties};
 
-use super::blob_files::{BlobFile, Record};
 use super::{BLOB_GC_AGE_CUTOFF, IDS, PAYLOADS, PointDb, Store, VECTORS};
+use crate::blob_files::{self, BlobFile, Record};
 use crate::compaction::{KeyRange, Rewrite};
 use crate::{StorageError, erasure, keys};
 
@@ -109,8 +109,7 @@ impl Store {
             let (tables, handle) = (self.rocks.tables(family)?, self.rocks.family(family));
             let fresh = self.rocks.db.property_int_value_cf(handle, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
             has_many_entries |= fresh.ok().flatten().unwrap_or(0) * FLUSHED_ONE_IN >= tables.entries().max(1);
-            let blob_files = BlobFile::of_family(&self.rocks, family)?;
-            stored_bytes += tables.bytes() + blob_files.iter().map(|file| file.bytes).sum::<u64>();
+            stored_bytes += tables.bytes() + blob_files::total_bytes(&self.rocks, family)?;
         }
         let has_many_bytes = self.deleted_bytes.load(Ordering::Relaxed) * FLUSHED_ONE_IN >= stored_bytes;
         Ok(stored_bytes >= BYTES_MIN && (has_many_entries || has_many_bytes))

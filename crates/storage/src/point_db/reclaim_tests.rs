@@ -144,6 +144,33 @@ fn very_large_payloads_stay_out_of_the_tables_and_are_deleted_with_their_points(
 }
 
 #[test]
+fn a_missing_file_of_a_payload_is_corruption() {
+    let fixture = Fixture::new();
+    let payload = Payload(json!({"text": "x".repeat(5 << 20)}).as_object().unwrap().clone());
+    fixture.change(1, 0..1, |batch, id, _| batch.put_payload(id, &payload));
+    fixture.db.flush().unwrap();
+    let fixture = fixture.reopened();
+    blob_files::list(&fixture.folder.path().join("db")).iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    assert!(fixture.db.shard(ShardId(1)).payload_text(&PointId::Num(0)).unwrap_err().is_damage());
+}
+
+#[test]
+fn very_large_log_entries_stay_out_of_the_tables_and_are_freed_when_they_are_purged() {
+    let folder = tempfile::tempdir().unwrap();
+    let logs = LogDb::open(folder.path(), &SETTINGS).unwrap();
+    let records: Vec<_> = (0..3).map(|index| LogRecord { index, bytes: vec![index as u8; 5 << 20] }).collect();
+    logs.append(ShardId(1), &records).unwrap();
+    logs.flush().unwrap();
+    let blob_count = || blob_files::list(&folder.path().join("db")).len();
+    assert_eq!(blob_count(), 3);
+    logs.purge(ShardId(1), 1, b"mark").unwrap();
+    logs.reclaim(&Stop::new()).unwrap();
+    logs.reclaim(&Stop::new()).unwrap();
+    assert_eq!(blob_count(), 1);
+    assert!(logs.read(ShardId(1), 0..3, u64::MAX).unwrap() == records[2..]);
+}
+
+#[test]
 fn overwritten_points_and_removed_payloads_and_vectors_free_their_space() {
     let fixture = Fixture::filled();
     let full = fixture.settle();

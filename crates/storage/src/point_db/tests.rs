@@ -869,3 +869,26 @@ fn ascending_ids_get_their_own_payloads_whether_or_not_they_are_neighbors() {
         assert!(found.eq(numbers.iter().map(stored)), "{numbers:?}");
     }
 }
+
+#[test]
+fn a_start_removes_unfinished_blob_files_but_not_a_used_one_with_a_corrupted_footer() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = open(directory.path());
+    filled(&db.shard(ShardId(1)), 100);
+    db.flush().unwrap();
+    let crashed = crashed_copy(directory.path(), &db);
+    let files = crashed.path().join("db");
+    let used = blob_files::list(&files);
+    let bytes = std::fs::read(used.first().unwrap()).unwrap();
+    for (number, len) in [(900, 0), (901, 40), (902, bytes.len() / 2)] {
+        std::fs::write(files.join(format!("{number:06}.blob")), &bytes[..len]).unwrap();
+    }
+    let reopened = open(crashed.path());
+    assert_eq!(blob_files::list(&files), used);
+    assert!(contents(&reopened.shard(ShardId(1))) == contents(&db.shard(ShardId(1))));
+
+    let file = std::fs::File::options().write(true).open(used.first().unwrap()).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, &[0; 4], bytes.len() as u64 - blob_files::FOOTER_BYTES).unwrap();
+    blob_files::remove_unfinished(&reopened.store.rocks, &[VECTORS], used.clone()).unwrap();
+    assert_eq!(blob_files::list(&files), used);
+}

@@ -15,8 +15,8 @@ use super::direct::DirectFile;
 use super::mapping::Mapping;
 use super::records::{self, Record};
 use crate::StorageError;
+use crate::blob_files::BlobFile;
 use crate::point_db::VECTORS;
-use crate::point_db::blob_files::BlobFile;
 use crate::rocks::Rocks;
 
 /// A cloud volume charges a sequential read of this size like a random one.

@@ -9,7 +9,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use super::{checksum, tag};
-use crate::point_db::blob_files::BlobFile;
+use crate::blob_files::BlobFile;
 use crate::values;
 
 const READ_BYTES: usize = 256 << 10;
