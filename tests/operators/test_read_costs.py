@@ -146,8 +146,8 @@ def test_later_rounds_rescore_only_usable_points_at_any_depth(site):
     points = [{"id": n, "vector": {"small": [n], "large": [row]}, "payload": payloads[n]} for n, row in enumerate(ROWS.tolist())]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
     reranked = {"prefetch": {"query": [0], "using": "small"}, "query": [ROWS[7].tolist()], "using": "large"}
-    fused = {"prefetch": [reranked, {"query": [50], "using": "small"}], "query": {"fusion": "rrf"}}
-    for request, (key, sizes) in itertools.product([reranked, fused], {"kind": [3] * 4, "rare": [2]}.items()):
+    nested = {"prefetch": reranked, "query": {"formula": "$score"}}
+    for request, (key, sizes) in itertools.product([reranked, nested], {"kind": [3] * 4, "rare": [2]}.items()):
         body = request | {"group_by": key, "limit": 5}
         found, reads = with_reads(node, lambda body=body: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
         assert [len(group["hits"]) for group in found] == sizes and 0 < reads <= 200
@@ -188,15 +188,22 @@ def test_later_rounds_add_missing_groups_but_no_others(site, has_index):
     assert groups("tags", 2) == [[2_000, 3], [0, 1, 2]]
 
 
-def test_a_fusion_fills_indexed_groups_without_wide_searches(site):
-    node, (first, second) = create(site, ROWS), vectors(2, 2)
-    request = {"prefetch": [{"query": query.tolist(), "limit": 100} for query in (first, second)], "query": {"fusion": "rrf"}}
-    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "pair", "field_schema": "integer"})
-    best, usual = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query", request)["points"])
-    body = request | {"group_by": "pair", "limit": 5, "group_size": 3}
-    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
-    assert [len(group["hits"]) for group in found] == [2] * 5 and 0 < reads <= 2 * usual
-    assert found[0]["hits"][0]["score"] == pytest.approx(best[0]["score"], abs=0.01)
+@pytest.mark.parametrize("query", [{"rrf": {"k": 60}}, {"fusion": "dbsf"}, {"formula": {"sum": ["$score[0]", "$score[1]"]}}], ids=str)
+def test_an_index_does_not_change_the_order_of_groups_of_which_some_are_short(site, query):
+    start(node := site.node())
+    vector, rng = {"size": 8, "distance": "Dot"}, np.random.default_rng(0)
+    call(node, "PUT", "/collections/c", {"vectors": {"a": vector, "b": vector}, "hnsw_config": {"m": 0}})
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "indexed", "field_schema": "integer"})
+    documents = np.repeat(range(1_000), rng.integers(1, 9, 1_000)).tolist()
+    rows = rng.random((len(documents), 2, 8)).tolist()
+    payloads = [{"indexed": document, "plain": document} for document in documents]
+    points = [{"id": n, "vector": {"a": a, "b": b}, "payload": payloads[n]} for n, (a, b) in enumerate(rows)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    prefetch = [{"query": rng.random(8).tolist(), "using": name, "limit": 100} for name in "ab"]
+    bodies = [{"prefetch": prefetch, "query": query, "group_by": key, "limit": 20} for key in ("indexed", "plain")]
+    indexed, plain = (call(node, "POST", "/collections/c/points/query/groups", body)["groups"] for body in bodies)
+    assert [group["hits"][0] for group in indexed] == [group["hits"][0] for group in plain]
+    assert {len(group["hits"]) for group in plain} >= {1, 3}
 
 
 def test_prefetches_are_widened_although_a_round_adds_no_hits(site):

@@ -1,15 +1,15 @@
 //! Groups the hits of a query that cannot simply be asked for more: one with prefetches, an MMR query or a sample.
 //!
-//! The query is repeated with wider prefetches for as long as its groups are not full. A later round only appends to what each prefetch has
-//! found, so earlier hits keep their ranks. It scores only the points that the groups can use, because one group with few points would
-//! otherwise make it score all that the widest prefetches find.
+//! The query is repeated with wider prefetches for as long as its groups are not full. Later rounds score only the points that the groups
+//! can use, because one group with few points would otherwise make it score all that the widest prefetches find. They cannot do that if
+//! the scores come from a fusion: leaving out points would raise the ranks of the others.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
 use quiver_model::query::GroupId;
-use quiver_model::{Filter, PointId};
+use quiver_model::{Condition, Filter, PointId};
 
 use super::{GROWTH, Grouping, HitsOfGroup, Keyed, in_groups, is_indexed, outside_groups};
 use crate::merge::{Page, ScoredHit};
@@ -22,13 +22,8 @@ const PREFETCH_LIMITS: [usize; 3] = [100, 1_000, 10_000];
 /// Hits that grouping asks of MMR, which compares each candidate with all picked ones.
 const MMR_HITS_MAX: usize = 1_000;
 
-/// What a prefetch, or the root, has found in the rounds so far.
-#[derive(Default)]
-struct Found {
-    /// The hits of each of its prefetches.
-    lists: Vec<Vec<ScoredHit>>,
-    below: Vec<Found>,
-}
+/// The hits of each prefetch of a level.
+type Lists = Vec<Vec<ScoredHit>>;
 
 /// What all levels share in one round.
 #[derive(Clone, Copy)]
@@ -36,7 +31,7 @@ struct Round<'a> {
     engine: &'a Engine,
     route: &'a CollectionRoute,
     options: ReadOptions,
-    /// It is `None` in the first round, in which the groups can use every point.
+    /// It is `None` if every point is scored.
     missing: Option<&'a Missing<'a>>,
 }
 
@@ -53,14 +48,17 @@ impl Engine {
             _ => usize::MAX,
         };
         let size = |groups: &[HitsOfGroup]| (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum::<usize>());
-        let (mut groups, mut found) = (Vec::new(), Found::default());
+        let (mut groups, mut lists) = (Vec::new(), Lists::new());
         for (number, least) in PREFETCH_LIMITS.into_iter().enumerate() {
             if !widen_prefetches(&mut level, least) && number > 0 {
                 continue;
             }
-            let missing = (number > 0).then(|| Missing::new(&groups, grouping));
+            if uses_ranks(&level) {
+                lists.clear();
+            }
+            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping));
             let round = Round { engine: self, route, options, missing: missing.as_ref() };
-            let (hits, is_past_threshold) = round.run(&level, limit, &mut found).await?;
+            let (hits, is_past_threshold) = round.run(&level, limit, &mut lists).await?;
             let mut keyed = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
             missing.iter().for_each(|missing| missing.leave_out_other_groups(&mut keyed));
             let new = grouping.groups(&keyed)?;
@@ -77,12 +75,13 @@ impl Engine {
 }
 
 impl<'a> Round<'a> {
-    /// Returns the best hits of a level, and whether wider prefetches are unlikely to add any that pass its threshold.
+    /// Returns the best hits of a level, and whether wider prefetches are unlikely to add any that pass its threshold. What its
+    /// prefetches find is appended to `found`, because a wider sample, for example, need not have the earlier hits.
     fn run<'b>(
         self,
         level: &'b Level,
         limit: usize,
-        found: &'b mut Found,
+        found: &'b mut Lists,
     ) -> BoxFuture<'b, Result<(Vec<ScoredHit>, bool), Error>>
     where
         'a: 'b,
@@ -92,19 +91,18 @@ impl<'a> Round<'a> {
             if level.prefetches.is_empty() {
                 return Ok((engine.run_level(route, &self.narrowed(level)?, page, options).await?, false));
             }
-            found.lists.resize_with(level.prefetches.len(), Vec::new);
-            found.below.resize_with(level.prefetches.len(), Found::default);
-            let below = level.prefetches.iter().zip(&mut found.below);
-            let new =
-                try_join_all(below.map(|(prefetch, found)| self.run(prefetch, prefetch.core.limit, found))).await?;
-            found.lists.iter_mut().zip(new).for_each(|(list, (new, _))| append_new(list, new));
-            let thinned = self.thinned(level, &found.lists).await?;
-            let lists = thinned.as_ref().unwrap_or(&found.lists);
+            let below =
+                |prefetch: &'b Level| async move { self.run(prefetch, prefetch.core.limit, &mut Lists::new()).await };
+            let new = try_join_all(level.prefetches.iter().map(below)).await?;
+            found.resize_with(new.len(), Vec::new);
+            found.iter_mut().zip(new).for_each(|(list, (new, _))| append_new(list, new));
+            let thinned = self.thinned(level, found).await?;
+            let lists = thinned.as_ref().unwrap_or(found);
             let hits = engine.rank(route, level, lists, page, options).await?;
             let worse_halves = lists.iter().flat_map(|list| &list[list.len() / 2..]);
             let is_past =
                 rescores(level) && level.core.score_threshold.is_some() && have_many_failed(worse_halves, &hits);
-            Ok((engine.with_prefetch_scores(route, level, hits, &found.lists)?, is_past))
+            Ok((engine.with_prefetch_scores(route, level, hits, found)?, is_past))
         })
     }
 
@@ -120,7 +118,7 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the lists without the points that the groups cannot use, if the level would score each of them.
-    async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Vec<Vec<ScoredHit>>>, Error> {
+    async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Lists>, Error> {
         let scores_each = rescores(level) || matches!(level.core.ranking, Resolved::Mmr { .. });
         let Some(missing) = self.missing.filter(|_| scores_each) else { return Ok(None) };
         let mut thinned = Vec::with_capacity(lists.len());
@@ -136,6 +134,15 @@ impl<'a> Round<'a> {
 /// Whether a level gives each hit of its prefetches a new score that does not depend on the other hits.
 fn rescores(level: &Level) -> bool {
     matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
+}
+
+/// Whether the scores of a level may depend on which other points its prefetches have found.
+fn uses_ranks(level: &Level) -> bool {
+    match level.core.ranking {
+        Resolved::Fusion(_) => true,
+        Resolved::Formula(_) => level.prefetches.iter().any(uses_ranks),
+        _ => false,
+    }
 }
 
 fn append_new(list: &mut Vec<ScoredHit>, mut new: Vec<ScoredHit>) {
@@ -190,11 +197,15 @@ impl<'a> Missing<'a> {
         self.kept.contains(&hit.id) || groups.iter().any(is_open)
     }
 
-    /// Returns a filter that all further points pass that the groups can use.
+    /// Returns a filter that all points pass that the groups can use.
     fn filter(&self) -> Filter {
-        match &self.short {
+        let open = match &self.short {
             Some(short) => in_groups(&self.grouping.path, short.iter().copied()),
             None => outside_groups(&self.grouping.path, self.full.iter().copied()),
+        };
+        Filter {
+            should: vec![Condition::Filter(Box::new(open)), Condition::HasId(self.kept.clone())],
+            ..Filter::default()
         }
     }
 
