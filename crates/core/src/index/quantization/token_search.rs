@@ -379,7 +379,7 @@ mod tests {
         for (row, best) in (0..).zip(best.unwrap().chunks(3)) {
             assert!(best[0].1 == row && best[0].0 > best[1].0 && best[1].0 > best[2].0, "{row}: {best:?}");
         }
-        assert_eq!(stop.poll_count(), 3, "it polls for each panel");
+        assert_eq!(stop.poll_count(), 1 + 3, "it polls before it allocates, and for each panel");
     }
 
     #[test]
