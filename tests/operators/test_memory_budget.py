@@ -368,7 +368,7 @@ def delete_by_long_text(node, name, size):
 
 
 def test_a_large_write_to_many_shards_and_its_replay(node):
-    call(node, "PUT", "/collections/wide", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 12})
+    call(node, "PUT", "/collections/wide", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 32})
     node.write("wide", range(100))
     delete_by_long_text(node, "wide", 20_000_000)
     assert peak_mib(node) < LIMIT_MIB
