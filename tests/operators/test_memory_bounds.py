@@ -59,6 +59,24 @@ def test_a_batch_of_changes_to_large_payloads(site, payload):
     assert call(node, "GET", f"{POINTS}/249")["payload"] == payload | {"tag": 1}
 
 
+@pytest.mark.parametrize("more", [{}, {"quantization_config": {"binary": {}}}], ids=["default", "binary"])
+def test_the_first_point_with_many_named_vectors_in_a_large_shard(site, more):
+    names, vector = [f"v{n}" for n in range(100)], [n % 7 - 3 for n in range(1_024)]
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", {"vectors": dict.fromkeys(names, {"size": len(vector), "distance": "Dot"} | more)})
+    for first in range(0, 60_000, 10_000):
+        call(node, "PUT", POINTS + "?wait=true", {"points": [{"id": n, "vector": {}} for n in range(first, first + 10_000)]})
+    before = status_mib(node, "RssAnon")
+    call(node, "PUT", POINTS + "?wait=true", {"points": [{"id": 60_000, "vector": dict.fromkeys(names, vector)}]})
+    for end in (stop, kill, stop):
+        eventually(lambda: call(node, "GET", "/collections/c")["status"] == "green")
+        found = query_all(node, [{"query": vector, "using": name} for name in names])
+        assert [[hit["id"] for hit in hits] for hits in found] == [[60_000]] * len(names)
+        assert status_mib(node, "RssAnon") <= before + 50
+        end(node)
+        start(node)
+
+
 def test_a_long_text_under_a_prefix_index(site):
     node = create(site)
     call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "tokenizer": "prefix"}})

@@ -127,12 +127,23 @@ impl<T: Cell> Arena<T> {
     #[inline]
     pub fn reserve(&self, row: u32) {
         if self.row_ptr(row).is_none() {
-            (self.base - 1..=(row | 1).ilog2().max(self.base - 1)).for_each(|log| self.allocate(log));
+            self.allocate_to((row | 1).ilog2().max(self.base - 1));
         }
     }
 
-    /// Allocates the segment whose last row has this logarithm, unless it is there.
+    /// Announces that most of the rows below `end` will be written, in any order. Otherwise, the arena may take itself for
+    /// [sparse](super::segments) until many of them are.
+    pub fn promise(&self, end: usize) {
+        self.segments.promise(end * self.stride_bytes);
+    }
+
     #[cold]
+    fn allocate_to(&self, last_log: u32) {
+        self.segments.prepare_growth((1 << last_log) * self.stride_bytes);
+        (self.base - 1..=last_log).for_each(|log| self.allocate(log));
+    }
+
+    /// Allocates the segment whose last row has this logarithm, unless it is there.
     fn allocate(&self, log: u32) {
         let (first_row, first_log) = if log < self.base { (0, 0) } else { (1 << log, log) };
         let (offset, bytes) = (first_row * self.stride_bytes, ((2_usize << log) - first_row) * self.stride_bytes);
@@ -305,6 +316,7 @@ impl<T: Cell> Arena<T> {
     /// # Safety
     /// No other thread uses the rows yet.
     pub unsafe fn fill_from(&self, end: usize, file: &File, position: u64) -> io::Result<()> {
+        self.promise(end);
         self.expect(end);
         // SAFETY: as the caller says.
         unsafe { self.segments.fill_from(end * self.stride_bytes, file, position) }
@@ -492,6 +504,43 @@ mod tests {
         arena.grow_to(10_000);
         assert_eq!(arena.segments().spill_piece(u64::MAX).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
         assert_eq!(arena.usage().file_bytes, 0);
+    }
+
+    /// Returns whether the system has been asked for huge pages at an address.
+    fn wants_huge_pages(at: *const u8) -> bool {
+        let mappings = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let has_address = |line: &str| {
+            let (first, rest) = line.split_once('-')?;
+            let [first, end] = [first, rest.split_once(' ')?.0].map(|hex| usize::from_str_radix(hex, 16).ok());
+            Some((first?..end?).contains(&at.addr()))
+        };
+        let mut lines = mappings.lines().skip_while(|line| has_address(line) != Some(true));
+        lines.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" hg")
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore = "it maps memory")]
+    fn scattered_rows_take_a_page_each_until_they_are_many() {
+        const ROWS: u32 = 100_000;
+        let has_huge_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+        let write = |arena: &Arena<AtomicU32>, row| {
+            arena.grow_to(row);
+            arena.grown(row)[0].store(1, Ordering::Relaxed);
+        };
+        let is_huge = |arena: &Arena<AtomicU32>| wants_huge_pages(arena.grown_ptr(ROWS - 1).cast());
+        for rows in [vec![ROWS - 1], (999..ROWS).step_by(1_000).collect()] {
+            let arena = Arena::new(256);
+            rows.iter().for_each(|row| write(&arena, *row));
+            assert!(arena.usage().memory_bytes <= (rows.len() as u64 + 2) * (64 << 10), "{:?}", arena.usage());
+            assert!(!is_huge(&arena));
+            (0..ROWS).for_each(|row| write(&arena, row));
+            assert_eq!(is_huge(&arena), has_huge_pages);
+        }
+        let (in_order, promised) = (Arena::new(256), Arena::new(256));
+        (0..ROWS).for_each(|row| write(&in_order, row));
+        promised.promise(ROWS as usize);
+        write(&promised, ROWS - 1);
+        assert_eq!([is_huge(&in_order), is_huge(&promised)], [has_huge_pages; 2]);
     }
 
     #[test]

@@ -20,10 +20,12 @@ use memmap2::{Advice, MmapMut, MmapOptions};
 use super::checksums::{Block, Checksums};
 
 pub(super) const LINE_BYTES: usize = 64;
-/// The size of a huge page. Segments of two or more are aligned for them, and ask for them.
+/// The size of a huge page. Segments of two or more are aligned for them.
 pub(super) const HUGE_BYTES: usize = 2 << 20;
 /// Smaller segments are in the heap: a process has a limited number of mappings.
 const MAPPED_BYTES_MIN: usize = 256 << 10;
+/// The same for a segment that stays mostly empty. The allocator would write zeros to all of it.
+pub(super) const SPARSE_MAPPED_BYTES_MIN: usize = 8 << 10;
 /// Writers wait while this many borrowed bytes are copied.
 const COPIED_BYTES_MAX: usize = 8 * HUGE_BYTES;
 /// So many bytes are written to a file between two syncs: the system cannot drop them from its cache before.
@@ -54,9 +56,9 @@ unsafe impl Send for Segment {}
 unsafe impl Sync for Segment {}
 
 impl Segment {
-    /// Begins on a cache line. `is_for_file`: it is mapped, however small it is.
-    pub(super) fn new(bytes: usize, is_for_file: bool) -> Segment {
-        let wants_mapping = (is_for_file || bytes >= MAPPED_BYTES_MIN) && !cfg!(miri);
+    /// Begins on a cache line. `must_map`: it is mapped, however small it is.
+    pub(super) fn new(bytes: usize, must_map: bool) -> Segment {
+        let wants_mapping = (must_map || bytes >= MAPPED_BYTES_MIN) && !cfg!(miri);
         wants_mapping.then(|| Segment::mapped(bytes).ok()).flatten().unwrap_or_else(|| Segment::in_heap(bytes))
     }
 
@@ -78,12 +80,17 @@ impl Segment {
         let (bytes, is_huge) = (bytes.next_multiple_of(page_bytes()), bytes >= 2 * HUGE_BYTES);
         let mut mapping = MmapMut::map_anon(bytes + if is_huge { HUGE_BYTES } else { 0 })?;
         let skipped = if is_huge { mapping.as_ptr().align_offset(HUGE_BYTES) } else { 0 };
-        if is_huge {
-            // A refusal costs only speed.
-            let _ = mapping.advise_range(Advice::HugePage, skipped, bytes / HUGE_BYTES * HUGE_BYTES);
-        }
         let start = mapping.as_mut_ptr().wrapping_add(skipped);
         Ok(Segment::with(start, bytes, Allocation::Mapping(mapping)))
+    }
+
+    /// Asks the system to use huge pages for it from now on, or never to use them.
+    pub(super) fn set_huge_pages(&self, are_wanted: bool) {
+        if self.is_mapped() && self.bytes >= 2 * HUGE_BYTES {
+            let advice = if are_wanted { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };
+            // SAFETY: this is a hint about our own mapping, which changes no contents. A refusal costs only speed or memory.
+            unsafe { libc::madvise(self.start.cast(), self.bytes / HUGE_BYTES * HUGE_BYTES, advice) };
+        }
     }
 
     fn with(start: *mut u8, bytes: usize, allocation: Allocation) -> Segment {

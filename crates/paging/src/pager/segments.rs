@@ -2,6 +2,9 @@
 //!
 //! Each piece that is moved gets a file of its own, which is closed once it is mapped.
 //!
+//! An arena is *sparse* if it uses few of its pages, as that of a named vector which few points have. It then gets no huge pages,
+//! because each row could take 2 MiB.
+//!
 //! Invariant: rows that may be moved to files are written under [`Segments::lock`], after [`Segments::note_use`]. Those of
 //! ids and field indexes are written by [`Segments::write`], and read after [`Segments::verify`].
 
@@ -18,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checksums::DamagedFile;
 use super::row_file::RowFile;
-use super::segment::{HUGE_BYTES, Segment, read_ahead, resident_bytes};
+use super::segment::{HUGE_BYTES, SPARSE_MAPPED_BYTES_MIN, Segment, read_ahead, resident_bytes};
 use super::spill::{IndexFiles, Part};
 
 /// A segment is moved to this many files, of which each is written while writers wait, within the limits below.
@@ -27,6 +30,11 @@ const PIECES_PER_SEGMENT: usize = 16;
 const PIECE_BYTES: (usize, usize) = (HUGE_BYTES, 128 * HUGE_BYTES);
 /// Rows are read ahead until so many probes in a row have found theirs in the page cache.
 const CACHED_PROBES_MIN: u32 = 16;
+
+/// An arena is sparse if it has written to less than one in this many of its pages.
+const DENSE_SHARE: usize = 4;
+/// A smaller arena is never sparse.
+const SPARSE_BYTES_MIN: usize = 64 << 10;
 
 /// What rows take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +94,10 @@ pub struct Segments {
     used: AtomicUsize,
     /// The rows below this offset are being written in any order. It is 0 at all other times.
     expected: AtomicUsize,
+    /// The rows below this offset count as written, because most of them are about to be.
+    promised: AtomicUsize,
+    /// One more than the number of writes since the arena became sparse. It is 0 if the arena is dense.
+    sparse_writes: AtomicUsize,
     /// Locks of writers, by row. A move takes all.
     writers: Box<[Mutex<()>]>,
     /// `None`: the rows stay in memory.
@@ -139,6 +151,51 @@ impl Segments {
         alike
     }
 
+    /// Announces that most of the rows below the offset `end` will be written, so that the arena is dense whatever their order is.
+    pub(super) fn promise(&self, end: usize) {
+        self.promised.fetch_max(end, Ordering::Relaxed);
+        self.end_sparse_if_dense(end);
+    }
+
+    /// Decides whether the arena is sparse, before the segments up to that at `offset` are added.
+    pub(super) fn prepare_growth(&self, offset: usize) {
+        if self.is_dense_below(offset) {
+            self.end_sparse_if_dense(offset);
+        } else {
+            self.sparse_writes.store(1, Ordering::Relaxed);
+        }
+    }
+
+    fn is_sparse(&self) -> bool {
+        self.sparse_writes.load(Ordering::Relaxed) > 0
+    }
+
+    fn is_dense_below(&self, end: usize) -> bool {
+        let written = |(offset, segment): &(usize, Arc<Segment>)| {
+            segment.file_bytes() + segment.memory_bytes(self.used_from(*offset))
+        };
+        end < SPARSE_BYTES_MIN
+            || self.promised.load(Ordering::Relaxed) >= end / DENSE_SHARE
+            || self.list.read().iter().map(written).sum::<usize>() >= end / DENSE_SHARE
+    }
+
+    fn end_sparse_if_dense(&self, end: usize) {
+        if self.is_sparse() && self.is_dense_below(end) {
+            self.sparse_writes.store(0, Ordering::Relaxed);
+            self.list.read().iter().for_each(|(_, segment)| segment.set_huge_pages(true));
+        }
+    }
+
+    /// Counting pages is slow, so it is done only whenever the number of writes has doubled.
+    #[cold]
+    fn note_sparse_write(&self) {
+        let count = |writes: usize| (writes > 0).then_some(writes + 1);
+        if self.sparse_writes.try_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok_and(usize::is_power_of_two)
+        {
+            self.end_sparse_if_dense(self.used_from(0));
+        }
+    }
+
     /// Adds the segment at `offset`, unless it is there, and returns its address. One that should be in a file, and does not fit
     /// the device, is in memory.
     pub(super) fn add(self: &Arc<Segments>, offset: usize, bytes: usize) -> *mut u8 {
@@ -147,7 +204,8 @@ impl Segments {
             return segment.start();
         }
         let on_disk = self.movable.as_ref().filter(|movable| movable.is_on_disk.load(Ordering::Relaxed));
-        let segment = Segment::new(bytes, on_disk.is_some());
+        let segment = Segment::new(bytes, on_disk.is_some() || (self.is_sparse() && bytes >= SPARSE_MAPPED_BYTES_MIN));
+        segment.set_huge_pages(!self.is_sparse());
         if let Some(movable) = on_disk.filter(|_| segment.is_mapped()) {
             self.has_files.store(true, Ordering::Release);
             // SAFETY: no other thread knows the segment.
@@ -171,6 +229,9 @@ impl Segments {
         if self.used.load(Ordering::Acquire) < end {
             self.used.fetch_max(end, Ordering::AcqRel);
         }
+        if self.is_sparse() {
+            self.note_sparse_write();
+        }
         let Some(movable) = self.movable.as_deref() else { return };
         if movable.has_shrunk.load(Ordering::Relaxed) && movable.file_end.load(Ordering::Relaxed) < end {
             // What the device has no room for stays in memory.
@@ -187,9 +248,10 @@ impl Segments {
     }
 
     /// Announces that the rows below the offset `end` will be written in any order, by threads that cannot make room. Their memory counts
-    /// as taken until this is called with 0, and rows that do not fit are moved to files now, while there is nothing to copy.
+    /// as taken until this is called with 0, and rows that do not fit are moved to files now, while there is nothing to copy. The few rows of a
+    /// sparse arena are not counted.
     pub fn expect(&self, end: usize) {
-        self.expected.store(end, Ordering::Release);
+        self.expected.store(if self.is_sparse() { 0 } else { end }, Ordering::Release);
         if let Some(spill) = self.movable.as_ref().and_then(|movable| movable.files.spill.as_ref())
             && end >= HUGE_BYTES
         {
@@ -348,6 +410,7 @@ impl Segments {
     pub unsafe fn release(&self, end: usize) {
         let _writers = self.lock_all();
         self.expected.fetch_min(end, Ordering::AcqRel);
+        self.promised.fetch_min(end, Ordering::Relaxed);
         self.used.fetch_min(end, Ordering::AcqRel);
         let list = self.list.read();
         for (offset, segment) in list.iter() {

@@ -104,6 +104,11 @@ impl Bitmap {
         widest(Count(&self.words))
     }
 
+    /// Returns whether it has so many of the slots up to its last one that their rows use most pages of an arena.
+    pub fn is_dense(&self) -> bool {
+        self.count() * 16 >= self.end()
+    }
+
     /// The slots of the set, ascending.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {

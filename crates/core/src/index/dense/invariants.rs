@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 use quiver_model::Slot;
 
+use super::stages::Stage;
 use super::vector_index::{Structure, VectorIndex};
-use super::work::Stage;
 use crate::index::graph::Graph;
 use crate::index::search::Scratch;
 use crate::index::vectors::Rows;
@@ -65,9 +65,8 @@ impl<R: Rows> VectorIndex<R> {
     /// Checks the graph or the lists. For tests, while no other thread works on the index.
     pub fn validate(&self) -> Result<(), BrokenIndex> {
         let work = self.work.lock();
-        let held =
-            work.stages.iter().zip(0..).filter(|(state, _)| matches!(state.stage, Stage::Linking | Stage::Linked));
-        let held: BTreeSet<Slot> = held.map(|(_, slot)| Slot(slot)).collect();
+        let held = work.stages.iter().filter(|(_, stage)| matches!(stage, Stage::Linking | Stage::Linked));
+        let held: BTreeSet<Slot> = held.map(|(slot, _)| slot).collect();
         let indexed = self.live.snapshot(work.bound());
         let is_stray = |slot: &Slot| !self.tail.contains(*slot) && work.stage(*slot) != Stage::Linked;
         let mut unreachable = indexed.iter().filter(is_stray).count();

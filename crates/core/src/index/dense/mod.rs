@@ -1,7 +1,7 @@
 //! Finds the nearest dense vectors or multivectors, with an HNSW graph, an inverted file, centroid lists or an exact scan.
 //!
-//! - `vector_index` defines the index, and `work` is its queue of pending insertions and removals. `cached` tells a shard which
-//!   vectors are in memory.
+//! - `vector_index` defines the index, and `work` is its queue of pending insertions and removals, and `stages` has the state of each slot.
+//!   `cached` tells a shard which vectors are in memory.
 //! - `hnsw` and `ivf` implement the structures of dense vectors, and `tokens` that of multivectors.
 //!   `convert` and `drift` tell when an index should be replaced.
 //! - `plan` chooses the strategy of a query, `search` runs it, and `recall` measures the quality of the results.
@@ -28,6 +28,7 @@ pub(super) mod saved_params;
 mod saved_relinks;
 mod saved_rows;
 mod search;
+mod stages;
 mod tokens;
 mod vector_index;
 mod work;

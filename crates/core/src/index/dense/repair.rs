@@ -18,8 +18,9 @@ use quiver_model::Slot;
 use quiver_paging::slots::{Bitmap, Pin};
 
 use super::hnsw::nearest_links;
+use super::stages::Stage;
 use super::vector_index::VectorIndex;
-use super::work::{Stage, WorkQueue, let_others_act};
+use super::work::{WorkQueue, let_others_act};
 use crate::index::graph::Graph;
 use crate::index::search::{Scratch, Stop};
 use crate::index::vectors::Rows;

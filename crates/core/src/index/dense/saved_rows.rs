@@ -13,7 +13,9 @@
 //! A second file, with the tag [`FileTag::CHECKSUMS`], has one section with the checksum of each slot's vector as `u32`. Earlier releases
 //! neither write nor read it. Without it, the checksums are computed when the vectors are first read.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -21,6 +23,7 @@ use quiver_model::Slot;
 use quiver_paging::checkpoint::{
     CRC_BYTES, CheckpointError, FileTag, HEADER_BYTES, Header, Input, Join, Output, beside,
 };
+use quiver_paging::pager::Arena;
 use quiver_paging::slots::{Bitmap, Pin};
 
 use super::checkpoint::Restoring;
@@ -158,7 +161,7 @@ impl DenseIndex {
         let len = codes.map_or(0, |codes| coded.end() * codes.arena().width());
         input.mappable_section(len, "codes", |file, position| match codes.filter(|_| encoded.end() > 0) {
             // SAFETY: no other thread uses codes before the index is loaded.
-            Some(codes) => unsafe { codes.arena().fill_from(encoded.end(), file, position) },
+            Some(codes) => unsafe { load_rows(codes.arena(), &encoded, file, position) },
             None => Ok(()),
         })?;
         input.check_end()?;
@@ -181,4 +184,22 @@ impl DenseIndex {
         self.encoded.add_all(&encoded);
         Ok(stored)
     }
+}
+
+/// Takes the rows of `slots` from a section that has a row for every slot up to the last of them.
+///
+/// # Safety
+/// No other thread uses the rows yet.
+unsafe fn load_rows(arena: &Arena<u8>, slots: &Bitmap, file: &File, position: u64) -> io::Result<()> {
+    if slots.is_dense() {
+        // SAFETY: as the caller says.
+        return unsafe { arena.fill_from(slots.end(), file, position) };
+    }
+    let mut row = vec![0; arena.width()];
+    for slot in slots.iter() {
+        file.read_exact_at(&mut row, position + (slot.index() * arena.width()) as u64)?;
+        // SAFETY: as the caller says.
+        unsafe { arena.write(slot.0, &row) };
+    }
+    Ok(())
 }

@@ -23,8 +23,9 @@ use super::hnsw::{Audit, Batch, Progress};
 use super::ivf::{Indexed, InvertedFile};
 use super::recall::Recall;
 use super::repair::Sweep;
+use super::stages::{SlotState, Stage};
 use super::tokens::{ROWS_PER_UNIT, TokenIndex};
-use super::work::{Repairs, SlotState, Stage, WorkQueue, let_others_act};
+use super::work::{Repairs, WorkQueue, let_others_act};
 use crate::distance::Distances;
 #[cfg(feature = "gpu")]
 use crate::index::gpu::Attachment;
@@ -236,7 +237,7 @@ impl<R: Rows> VectorIndex<R> {
         const BITS_PER_SLOT: usize = 3;
         let work = self.work.lock();
         let queued = work.to_link.capacity() + work.to_relink.capacity() + work.to_repair.len();
-        let bytes = size_of_val(work.stages.as_slice()) + work.bound() * BITS_PER_SLOT / 8 + queued * size_of::<Slot>();
+        let bytes = work.stages.memory_bytes() + work.bound() * BITS_PER_SLOT / 8 + queued * size_of::<Slot>();
         drop(work);
         let links = self.graph().map(Graph::usage).unwrap_or_default();
         let lists =
@@ -247,8 +248,7 @@ impl<R: Rows> VectorIndex<R> {
     /// Gives back the memory of these slots.
     pub fn release(&self, unused: &Unused) {
         let mut work = self.work.lock();
-        work.stages.truncate(unused.first().index());
-        work.stages.shrink_to_fit();
+        work.stages.truncate(unused.first());
         work.to_link.shrink_to_fit();
         drop(work);
         self.rows.release(unused);
@@ -337,9 +337,9 @@ impl<R: Rows> VectorIndex<R> {
         let mut work = self.work.lock();
         let (mut revived, mut others) = (Bitmap::new(work.bound()), Vec::new());
         for slot in slots {
-            match work.stages.get_mut(slot.index()).filter(|state| state.stage == Stage::Linked) {
-                Some(state) => (state.generation, _) = (self.slots.generation(slot), revived.set(slot)),
-                None => others.push(slot),
+            match work.stage(slot) {
+                Stage::Linked => (work.state(slot).generation, _) = (self.slots.generation(slot), revived.set(slot)),
+                _ => others.push(slot),
             }
         }
         self.tail.grow_to(Slot(revived.end() as u32));
@@ -588,9 +588,8 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Marks the slots of a loaded or copied structure as linked. They need not have their vectors yet.
     pub(super) fn claim_linked(&self, linked: &Bitmap) {
+        self.rows.dense().iter().for_each(|rows| rows.promise(linked));
         let mut work = self.work.lock();
-        let missing = linked.bound().saturating_sub(work.stages.len());
-        work.stages.reserve_exact(missing);
         for slot in linked.iter() {
             if std::mem::replace(&mut work.state(slot).stage, Stage::Linked) == Stage::Absent {
                 self.slots.hold(slot);
@@ -840,11 +839,6 @@ impl MultiIndex {
 impl<R> Drop for VectorIndex<R> {
     /// Releases the slots that the index still holds: its shard goes on without it, or with another one.
     fn drop(&mut self) {
-        let work = self.work.get_mut();
-        for (slot, state) in (0u32..).zip(&work.stages) {
-            if state.stage != Stage::Absent {
-                self.slots.release(Slot(slot));
-            }
-        }
+        self.work.get_mut().stages.iter().for_each(|(slot, _)| self.slots.release(slot));
     }
 }

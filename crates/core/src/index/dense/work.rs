@@ -8,6 +8,7 @@ use quiver_paging::slots::{Bitmap, LiveBits};
 
 use super::hnsw::Batch;
 use super::repair::Sweep;
+use super::stages::{SlotState, Stage, Stages};
 use crate::index::quantization::CodeBuffer;
 
 /// When links to removed slots are repaired, which frees these.
@@ -25,7 +26,7 @@ pub enum Repairs {
 /// The pending work and the stage of each slot.
 #[derive(Debug, Default)]
 pub(super) struct WorkQueue {
-    pub(super) stages: Vec<SlotState>,
+    pub(super) stages: Stages,
     /// Slots to be linked, oldest first. Entries whose slot is no longer in the tail are ignored.
     pub(super) to_link: VecDeque<Slot>,
     /// Slots that were taken from `to_link` to be linked in bulk.
@@ -48,35 +49,13 @@ pub(super) struct WorkQueue {
     pub(super) buffer: CodeBuffer,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-#[repr(C, packed)]
-pub(super) struct SlotState {
-    pub(super) stage: Stage,
-    /// The generation of the slot ([`crate::index::Slots`]) when its vector was put.
-    pub(super) generation: u32,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Stage {
-    #[default]
-    Absent,
-    Tail,
-    /// The slot is in the tail, and cannot be linked because its vector could not be read.
-    Unreadable,
-    Linking,
-    Linked,
-}
-
 impl WorkQueue {
     pub(super) fn state(&mut self, slot: Slot) -> &mut SlotState {
-        if slot.index() >= self.stages.len() {
-            self.stages.resize(slot.index() + 1, SlotState::default());
-        }
-        &mut self.stages[slot.index()]
+        self.stages.entry(slot)
     }
 
     pub(super) fn stage(&self, slot: Slot) -> Stage {
-        self.stages.get(slot.index()).map_or(Stage::Absent, |state| state.stage)
+        self.stages.get(slot).map_or(Stage::Absent, |state| state.stage)
     }
 
     /// Returns whether the running sweep is removing this slot.
@@ -108,7 +87,7 @@ impl WorkQueue {
 
     /// The slots that are linked, live or dead.
     pub(super) fn linked(&self) -> impl Iterator<Item = Slot> + '_ {
-        (0u32..).zip(&self.stages).filter(|(_, state)| state.stage == Stage::Linked).map(|(slot, _)| Slot(slot))
+        self.stages.iter().filter(|(_, stage)| *stage == Stage::Linked).map(|(slot, _)| slot)
     }
 
     /// Some of these.
@@ -124,7 +103,7 @@ impl WorkQueue {
 
     /// One more than the largest slot that was ever put.
     pub(super) fn bound(&self) -> usize {
-        self.stages.len()
+        self.stages.bound()
     }
 }
 

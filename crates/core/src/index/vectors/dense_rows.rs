@@ -10,7 +10,7 @@ use quiver_model::collection::Datatype;
 use quiver_model::vector::are_same;
 use quiver_model::{Metric, Slot};
 use quiver_paging::pager::{Arena, Cell, IndexFiles, Part, SCORED_AT_ONCE, Segments, Usage};
-use quiver_paging::slots::{Pin, Slots, Unused};
+use quiver_paging::slots::{Bitmap, Pin, Slots, Unused};
 
 use super::cache::{Copies, VectorCache, VectorSource};
 use super::link_codes::LinkCodes;
@@ -122,6 +122,17 @@ impl DenseRows {
     /// Returns false if the vectors are their own codes, which a start has to read.
     pub(in crate::index) fn can_defer(&self) -> bool {
         !matches!(self.vectors, Vectors::Codes)
+    }
+
+    /// Announces that these slots will get their vectors in any order.
+    pub(in crate::index) fn promise(&self, slots: &Bitmap) {
+        let end = if slots.is_dense() { slots.end() } else { return };
+        self.codes.iter().flat_map(Codes::arenas).for_each(|arena| arena.promise(end));
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.promise(end),
+            Vectors::Halves(vectors) => vectors.promise(end),
+            Vectors::Codes => {}
+        }
     }
 
     /// Announces that the rows below `end` will be loaded in any order.

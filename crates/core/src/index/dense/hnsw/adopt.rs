@@ -7,8 +7,8 @@
 use quiver_model::Slot;
 use quiver_paging::slots::Bitmap;
 
+use crate::index::dense::stages::Stage;
 use crate::index::dense::vector_index::DenseIndex;
-use crate::index::dense::work::Stage;
 use crate::index::search::Scratch;
 use crate::index::vectors::IndexParams;
 

@@ -7,8 +7,9 @@
 use quiver_model::Slot;
 use quiver_paging::slots::{Bitmap, Pin};
 
+use crate::index::dense::stages::Stage;
 use crate::index::dense::vector_index::VectorIndex;
-use crate::index::dense::work::{Stage, WorkQueue, let_others_act};
+use crate::index::dense::work::{WorkQueue, let_others_act};
 use crate::index::graph::{Entry, Graph};
 use crate::index::search::{Candidate, Scratch};
 use crate::index::vectors::Rows;

@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 use quiver_model::Slot;
 use quiver_paging::slots::{Pin, slots_of_word};
 
+use crate::index::dense::stages::Stage;
 use crate::index::dense::vector_index::DenseIndex;
-use crate::index::dense::work::Stage;
 use crate::index::gpu::{Attached, EncoderBuffer, GpuError, LENGTH_MAX, NONE, QUERIES_MAX, Resident};
 use crate::index::search::{Candidate, Scratch, Stop};
 use crate::index::vectors::{NotIntact, Rows};
