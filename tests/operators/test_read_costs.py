@@ -153,6 +153,28 @@ def test_later_rounds_rescore_only_usable_points_at_any_depth(site):
         assert [len(group["hits"]) for group in found] == sizes and 0 < reads <= 200
 
 
+@pytest.mark.parametrize("has_index", [False, True])
+def test_later_rounds_rescore_few_of_the_many_points_that_could_fill_the_groups(site, has_index):
+    """The first 3,000 points are near the query. Some of the others lack the vector that scores them."""
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", RERANKED)
+    keys = {
+        "short": lambda n: 4 if n == 50 or n >= 3_000 else n % 4,
+        "new": lambda n: n % 2 if n < 3_000 else 2 + n % 3,
+        "many": lambda n: n % 2 if n < 3_000 else n // 3,
+        "unscored": lambda n: 4 if n >= 5_000 else n % 4,
+    }
+    for key in list(keys) * has_index:
+        call(node, "PUT", "/collections/c/index?wait=true", {"field_name": key, "field_schema": "integer"})
+    vector = [{"small": [n]} | ({} if 5_000 <= n < 5_990 else {"large": [ROWS[n].tolist()]}) for n in range(6_000)]
+    points = [{"id": n, "vector": vector[n], "payload": {key: group(n) for key, group in keys.items()}} for n in range(6_000)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    for key in keys:
+        body = {"prefetch": {"query": [0], "using": "small"}, "query": [ROWS[7].tolist()], "using": "large", "group_by": key, "limit": 5}
+        found, reads = with_reads(node, lambda body=body: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+        assert [len(group["hits"]) for group in found] == [3] * 5 and 0 < reads <= 400, key
+
+
 def test_later_rounds_keep_the_hits_that_wider_prefetches_do_not_return(site):
     start(node := site.node())
     call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "hnsw_config": {"m": 0}})

@@ -1,13 +1,14 @@
 //! Groups the hits of a query that cannot simply be asked for more: one with prefetches, an MMR query or a sample.
 //!
-//! The query is repeated with wider prefetches for as long as its groups are not full. Later rounds score only the points that the groups
-//! can use, because one group with few points would otherwise make it score all that the widest prefetches find. They cannot do that if
+//! The query is repeated with wider prefetches for as long as its groups are not full. Later rounds score only the first points that each
+//! group can use, because one short group would otherwise make them score all that the widest prefetches find. They cannot do that if
 //! the scores come from a fusion: leaving out points would raise the ranks of the others.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
+use parking_lot::Mutex;
 use quiver_model::query::GroupId;
 use quiver_model::{Condition, Filter, PointId};
 
@@ -49,28 +50,33 @@ impl Engine {
         };
         let size = |groups: &[HitsOfGroup]| (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum::<usize>());
         let (mut groups, mut lists) = (Vec::new(), Lists::new());
-        for (number, least) in PREFETCH_LIMITS.into_iter().enumerate() {
-            if !widen_prefetches(&mut level, least) && number > 0 {
-                continue;
-            }
+        let (mut limits, mut choice) = (PREFETCH_LIMITS.into_iter(), GROWTH);
+        limits.next().into_iter().for_each(|least| _ = widen_prefetches(&mut level, least));
+        loop {
             if uses_ranks(&level) {
                 lists.clear();
             }
-            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping));
+            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping, choice));
             let round = Round { engine: self, route, options, missing: missing.as_ref() };
             let (hits, is_past_threshold) = round.run(&level, limit, &mut lists).await?;
             let mut keyed = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
             missing.iter().for_each(|missing| missing.leave_out_other_groups(&mut keyed));
             let new = grouping.groups(&keyed)?;
+            let passed_over = missing.map(|missing| missing.passed_over.into_inner()).unwrap_or_default();
             // MMR and a threshold on a fusion may drop earlier hits.
             if size(&new) >= size(&groups) {
                 groups = new;
             }
             if is_past_threshold || size(&groups).1 == grouping.hit_count() {
-                break;
+                return Ok(groups);
+            }
+            if Missing::new(&groups, grouping, choice).lacks_hits_of(&passed_over) {
+                // The chosen points have failed a threshold, or they lack the vector.
+                choice = choice.saturating_mul(GROWTH * GROWTH);
+            } else if !limits.any(|least| widen_prefetches(&mut level, least)) {
+                return Ok(groups);
             }
         }
-        Ok(groups)
     }
 }
 
@@ -117,15 +123,14 @@ impl<'a> Round<'a> {
         Ok(level)
     }
 
-    /// Returns the lists without the points that the groups cannot use, if the level would score each of them.
+    /// Returns the lists with only the points that are chosen for the groups, if the level would score each of them.
     async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Lists>, Error> {
         let scores_each = rescores(level) || matches!(level.core.ranking, Resolved::Mmr { .. });
         let Some(missing) = self.missing.filter(|_| scores_each) else { return Ok(None) };
         let mut thinned = Vec::with_capacity(lists.len());
         for (prefetch, list) in level.prefetches.iter().zip(lists) {
             let keyed = self.engine.keys_of(self.route, prefetch, list, missing.grouping, self.options).await?.hits;
-            thinned
-                .push(keyed.into_iter().filter(|(hit, own)| missing.can_use(hit, own)).map(|(hit, _)| hit).collect());
+            thinned.push(missing.choose(&keyed)?);
         }
         Ok(Some(thinned))
     }
@@ -175,33 +180,71 @@ fn widen_prefetches(level: &mut Level, least: usize) -> bool {
 struct Missing<'a> {
     grouping: &'a Grouping,
     full: HashSet<&'a GroupId>,
-    /// The groups that lack hits, or `None` if there is room for new groups too.
-    short: Option<HashSet<&'a GroupId>>,
-    /// The hits of the full groups. They are scored again, so that all groups are in one order.
+    /// The groups that lack hits.
+    short: HashSet<&'a GroupId>,
+    /// The number of groups that have yet to be found.
+    new_count: usize,
+    /// The hits that the groups have. They are scored again, so that all groups are in one order.
     kept: BTreeSet<PointId>,
+    /// This many times the groups and hits that are needed are scored.
+    choice: usize,
+    /// The groups that could have used a point that was not scored.
+    passed_over: Mutex<HashSet<GroupId>>,
 }
 
 impl<'a> Missing<'a> {
-    fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping) -> Missing<'a> {
+    fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping, choice: usize) -> Missing<'a> {
         let (full, short): (Vec<_>, Vec<_>) = groups.iter().partition(|(_, hits)| hits.len() == grouping.group_size);
         Missing {
             grouping,
-            kept: full.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone()).collect(),
+            kept: groups.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone()).collect(),
             full: full.into_iter().map(|(id, _)| id).collect(),
-            short: (groups.len() == grouping.group_count).then(|| short.into_iter().map(|(id, _)| id).collect()),
+            short: short.into_iter().map(|(id, _)| id).collect(),
+            new_count: grouping.group_count - groups.len(),
+            choice,
+            passed_over: Mutex::default(),
         }
     }
 
-    fn can_use(&self, hit: &ScoredHit, groups: &[GroupId]) -> bool {
-        let is_open = |id| self.short.as_ref().map_or_else(|| !self.full.contains(id), |short| short.contains(id));
-        self.kept.contains(&hit.id) || groups.iter().any(is_open)
+    fn is_open(&self, id: &GroupId) -> bool {
+        if self.new_count > 0 { !self.full.contains(id) } else { self.short.contains(id) }
+    }
+
+    fn lacks_hits_of(&self, ids: &HashSet<GroupId>) -> bool {
+        ids.iter().any(|id| self.is_open(id))
+    }
+
+    /// Returns the hits of a prefetch that are worth scoring: as many usable ones as the first round scores, and after those only the first
+    /// few of each short group and of the first few new groups.
+    fn choose(&self, hits: &Keyed) -> Result<Vec<ScoredHit>, Error> {
+        let [size_max, mut new_left] =
+            [self.grouping.group_size, self.new_count].map(|n| n.saturating_mul(self.choice));
+        let mut sizes: HashMap<&GroupId, usize> = self.short.iter().map(|id| (*id, 0)).collect();
+        let (mut chosen, mut usable_count, mut passed_over) = (Vec::new(), 0, self.passed_over.lock());
+        for (hit, own) in hits {
+            quiver_meter::poll()?;
+            let mut open = own.iter().filter(|id| self.is_open(id)).peekable();
+            usable_count += usize::from(open.peek().is_some());
+            let has_room = |id| sizes.get(id).map_or(new_left > 0, |size| *size < size_max);
+            let is_early = open.peek().is_some() && usable_count <= PREFETCH_LIMITS[0];
+            if !(is_early || self.kept.contains(&hit.id) || open.clone().any(has_room)) {
+                passed_over.extend(open.cloned());
+                continue;
+            }
+            for id in open {
+                new_left = new_left.saturating_sub(usize::from(!sizes.contains_key(id)));
+                *sizes.entry(id).or_default() += 1;
+            }
+            chosen.push(hit.clone());
+        }
+        Ok(chosen)
     }
 
     /// Returns a filter that all points pass that the groups can use.
     fn filter(&self) -> Filter {
-        let open = match &self.short {
-            Some(short) => in_groups(&self.grouping.path, short.iter().copied()),
-            None => outside_groups(&self.grouping.path, self.full.iter().copied()),
+        let open = match self.new_count {
+            0 => in_groups(&self.grouping.path, self.short.iter().copied()),
+            _ => outside_groups(&self.grouping.path, self.full.iter().copied()),
         };
         Filter {
             should: vec![Condition::Filter(Box::new(open)), Condition::HasId(self.kept.clone())],
@@ -211,8 +254,8 @@ impl<'a> Missing<'a> {
 
     /// If there is no room for new groups, a point must not bring one that it is in too. Its other points have not been scored.
     fn leave_out_other_groups(&self, hits: &mut Keyed) {
-        if let Some(short) = &self.short {
-            hits.iter_mut().for_each(|(_, own)| own.retain(|id| short.contains(id) || self.full.contains(id)));
+        if self.new_count == 0 {
+            hits.iter_mut().for_each(|(_, own)| own.retain(|id| self.short.contains(id) || self.full.contains(id)));
         }
     }
 }
