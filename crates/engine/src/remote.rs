@@ -388,7 +388,8 @@ async fn read_replica(
     });
     let answer = quiver_meter::uncharged(exchange).await;
     if let Some(Err(refusal)) = reservation.as_ref().and_then(|reservation| reservation.1.get()) {
-        return Err(ReplicaFailure::Final((*refusal).into()));
+        // The response of another replica may hold the memory, and answer the read.
+        return Err(ReplicaFailure::Later((*refusal).into()));
     }
     let answer = answer.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
     quiver_meter::adopt(answer.capacity());
