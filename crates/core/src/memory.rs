@@ -412,22 +412,17 @@ pub fn heap_bytes() -> Option<u64> {
 
 /// Keeps the allocator from holding much at the end of each thread's heap, which [`trim`] cannot give back: by itself up to 64 MiB.
 pub fn limit_kept() {
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: these only set numbers, at any time.
-    unsafe {
-        libc::mallopt(libc::M_TRIM_THRESHOLD, 1 << 20);
-        // As far as it would grow by itself, which it no longer does after the call above.
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 32 << 20);
-    }
+    limit_kept_for(u64::MAX);
 }
 
 /// Like [`limit_kept`], for a process that may take `limit_bytes`. Each thread's heap keeps a few of the blocks that it has freed, so blocks
 /// that are large for this limit get mappings of their own. These take longer to fill, but go back to the system at once.
 pub fn limit_kept_for(limit_bytes: u64) {
-    limit_kept();
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: it only sets a number, at any time.
+    // SAFETY: these only set numbers, at any time.
     unsafe {
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 1 << 20);
+        // After the call above, this threshold no longer grows to 32 MiB by itself.
         libc::mallopt(libc::M_MMAP_THRESHOLD, (limit_bytes / 256).clamp(1 << 20, 32 << 20) as i32);
     }
 }
