@@ -38,8 +38,8 @@ pub struct Memory {
     spill: Option<Arc<Spill>>,
     /// It is locked briefly.
     turns: Mutex<Vec<Turn>>,
-    /// There is one for each [`MemoryUse`].
-    queues: [Arc<Queue>; 3],
+    /// For each [`MemoryUse`], these are the queue of whole turns and that of turns which share memory.
+    queues: [[Arc<Queue>; 2]; 4],
 }
 
 impl Memory {
@@ -166,18 +166,19 @@ impl Memory {
     }
 
     /// Waits until a shard may apply a change that can take hundreds of megabytes. One shard at a time may do so for each gibibyte of the
-    /// limit, in the order in which they have asked.
+    /// limit, in the order in which they have asked. Four times as many may scan payloads, which needs less.
     pub fn wait_for_turn(&self, usage: MemoryUse) -> ApplyTurn {
-        self.queues[usage as usize].wait_for(1, (self.limit_bytes() >> 30).max(1))
+        let per_gibibyte = if usage == MemoryUse::Scans { 4 } else { 1 };
+        self.queues[usage as usize][0].wait_for(1, (self.limit_bytes() / ((1 << 30) / per_gibibyte)).max(1))
     }
 
-    /// Like [`Memory::wait_for_turn`], for commands that take `bytes` once they are decoded. Those of moderate size share a 16th of the
-    /// memory, so that a slow one does not hold up the others.
-    pub fn wait_for_commands(&self, bytes: u64) -> ApplyTurn {
+    /// Like [`Memory::wait_for_turn`], for a change that takes about `bytes`. Those of moderate size share a 16th of the memory, so that
+    /// a slow one does not hold up the others.
+    pub fn wait_for_bytes(&self, usage: MemoryUse, bytes: u64) -> ApplyTurn {
         let shared_bytes = self.limit_bytes() / 16;
         match bytes <= shared_bytes / 4 {
-            true => self.queues[SHARED_QUEUE].wait_for(bytes, shared_bytes),
-            false => self.wait_for_turn(MemoryUse::Commands),
+            true => self.queues[usage as usize][1].wait_for(bytes, shared_bytes),
+            false => self.wait_for_turn(usage),
         }
     }
 
@@ -225,8 +226,12 @@ impl Turn {
 pub enum MemoryUse {
     /// It decodes large commands.
     Commands,
+    /// It upserts many points.
+    Points,
     /// It changes stored payloads.
     Payloads,
+    /// It tests stored payloads against a filter.
+    Scans,
 }
 
 /// The right to apply a large change, until this is dropped.
@@ -235,9 +240,6 @@ pub struct ApplyTurn {
     queue: Arc<Queue>,
     weight: u64,
 }
-
-/// The queue of [`Memory::wait_for_commands`] follows those of each [`MemoryUse`].
-const SHARED_QUEUE: usize = 2;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -444,10 +446,10 @@ mod tests {
     fn moderate_commands_wait_only_when_their_share_is_used_up() {
         let memory = &Memory::new(1 << 30, 90);
         let (sender, has_begun) = std::sync::mpsc::channel();
-        let _large = memory.wait_for_commands(100 << 20);
+        let _large = memory.wait_for_bytes(MemoryUse::Commands, 100 << 20);
         std::thread::scope(|scope| {
-            let mut turns: Vec<_> = (0..4).map(|_| memory.wait_for_commands(16 << 20)).collect();
-            scope.spawn(move || sender.send(memory.wait_for_commands(1 << 20)));
+            let mut turns: Vec<_> = (0..4).map(|_| memory.wait_for_bytes(MemoryUse::Commands, 16 << 20)).collect();
+            scope.spawn(move || sender.send(memory.wait_for_bytes(MemoryUse::Commands, 1 << 20)));
             assert!(has_begun.recv_timeout(std::time::Duration::from_millis(100)).is_err());
             turns.pop();
             has_begun.recv().unwrap();

@@ -18,6 +18,7 @@ use quiver_payload::index::FieldSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::StoredPoint;
+use crate::change::{Change, UPSERT};
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
 use crate::point_decoding::{describe, skip_points, take, take_points};
@@ -39,11 +40,10 @@ const COPY_BATCH_FORMAT: u8 = 5;
 const GUARDED_FORMAT: u8 = 6;
 
 /// An upsert begins with these bytes, because it is the first variant of [`PointOp`].
-const UPSERT_PREFIX: &[u8] = &[COMMAND_FORMAT, 0];
+const UPSERT_PREFIX: &[u8] = &[COMMAND_FORMAT, UPSERT];
 
-/// These are the variant numbers of [`PointOp::SetPayload`] and [`PointOp::OverwritePayload`].
-const SET_PAYLOAD: u8 = 4;
-const OVERWRITE_PAYLOAD: u8 = 5;
+/// This is the variant number of [`CopyCommand::Within`].
+const WITHIN: u8 = 3;
 
 /// Stored points whose changes are written at once. Until then each takes about 2 KB of memory, and several times the size of its
 /// payload and vectors.
@@ -59,51 +59,15 @@ pub const ENTRY_POINTS_MAX: usize = 65_536;
 pub type TextIndexes = Vec<(Path, TextParams)>;
 
 /// A decoded log entry.
-pub(crate) enum Command {
-    /// A change of points. Full-text conditions use these text indexes instead of the shard's.
-    Points(PointOp, TextIndexes),
+pub(crate) enum Command<'a> {
+    /// A change of those points that are in all of these ranges. Full-text conditions use these text indexes instead of the shard's.
+    Points(Change<'a>, Vec<SlotRange>, TextIndexes),
     /// At least this many vectors of these names have been dropped.
     Dropped(BTreeMap<VectorName, Incarnation>),
+    /// Any but [`CopyCommand::Within`], which is decoded as a change of points.
     Resharding(CopyCommand),
     /// Points copied from this shard, with the token of the copier.
     CopyBatch(ShardId, u64, CopyBatch),
-}
-
-/// A [`PointOp::Upsert`] whose payloads borrow from the command.
-pub(crate) struct Upsert<'a> {
-    pub(crate) points: Vec<LazyPoint<'a>>,
-    pub(crate) mode: UpsertMode,
-    pub(crate) update_filter: Option<Filter>,
-}
-
-/// A [`Point`] whose payload borrows from the command.
-pub(crate) struct LazyPoint<'a> {
-    pub(crate) id: PointId,
-    pub(crate) vectors: NamedVectors,
-    pub(crate) payload: LazyPayload<'a>,
-}
-
-impl<'a> Upsert<'a> {
-    /// Decodes a command without a guard. Returns `None` for other commands and for upserts with full-text conditions, which are
-    /// left to [`decode`].
-    pub(crate) fn decode(command: &'a [u8]) -> Result<Option<Upsert<'a>>, String> {
-        let decode = |mut bytes: &'a [u8]| {
-            let points = take_points(&mut bytes, |id, vectors, payload| LazyPoint { id, vectors, payload })?;
-            Ok(Upsert { points, mode: take(&mut bytes)?, update_filter: take(&mut bytes)? })
-        };
-        command.strip_prefix(UPSERT_PREFIX).map(decode).transpose().map_err(describe)
-    }
-
-    pub(crate) fn from_stored(points: Vec<StoredPoint>) -> Upsert<'a> {
-        let lazy =
-            |StoredPoint { id, vectors, payload }| LazyPoint { id, vectors, payload: LazyPayload(payload.into()) };
-        Upsert { points: points.into_iter().map(lazy).collect(), mode: UpsertMode::Upsert, update_filter: None }
-    }
-
-    pub(crate) fn from_points(points: Vec<Point>, mode: UpsertMode, update_filter: Option<Filter>) -> Upsert<'a> {
-        let lazy = |Point { id, vectors, payload }| LazyPoint { id, vectors, payload: (&payload).into() };
-        Upsert { points: points.into_iter().map(lazy).collect(), mode, update_filter }
-    }
 }
 
 /// What applying a command did.
@@ -159,28 +123,18 @@ fn unguarded(command: &[u8]) -> &[u8] {
     split_guard(command).map_or(command, |(_, command)| command)
 }
 
-/// Returns whether a command sets or overwrites payloads, without decoding it.
-pub(crate) fn brings_payload(command: &[u8]) -> bool {
-    matches!(unguarded(command), [COMMAND_FORMAT, SET_PAYLOAD | OVERWRITE_PAYLOAD, ..])
-}
-
 /// How many points a command may add, or make larger. 0: it deletes points, or is about a resharding.
 pub fn added_points(command: &[u8]) -> usize {
     let command = unguarded(command);
     if let Some(count) = upserted_points(command) {
         return count;
     }
-    // Decoding its payload could take hundreds of megabytes.
-    if brings_payload(command) {
-        return changed_points(command);
-    }
-    let of_op = |op: &PointOp| match op {
-        PointOp::Delete { .. } => 0,
-        op if op.is_by_filter() => usize::MAX,
-        op => op.named_count(),
-    };
     match decode(command) {
-        Ok(Command::Points(op, _) | Command::Resharding(CopyCommand::Within(_, _, op))) => of_op(&op),
+        Ok(Command::Points(change, ..)) => match change.into_outline() {
+            PointOp::Delete { .. } => 0,
+            op if op.is_by_filter() => usize::MAX,
+            op => op.named_count(),
+        },
         Ok(Command::CopyBatch(_, _, CopyBatch::Changes(points, _) | CopyBatch::Span { points, .. })) => points.len(),
         _ => 0,
     }
@@ -188,12 +142,12 @@ pub fn added_points(command: &[u8]) -> usize {
 
 /// Whether a command may add points, vectors or values of fields.
 pub(crate) fn may_add_data(command: &[u8]) -> bool {
-    if upserted_points(command).is_some() || brings_payload(command) {
+    if upserted_points(command).is_some() {
         return true;
     }
     match decode(unguarded(command)) {
-        Ok(Command::Points(op, _) | Command::Resharding(CopyCommand::Within(_, _, op))) => !matches!(
-            op,
+        Ok(Command::Points(change, ..)) => !matches!(
+            change.into_outline(),
             PointOp::Delete { .. }
                 | PointOp::DeleteVectors { .. }
                 | PointOp::DeletePayload { .. }
@@ -210,13 +164,14 @@ pub fn upserted_points(command: &[u8]) -> Option<usize> {
     postcard::take_from_bytes(points).ok().map(|(count, _)| count)
 }
 
-/// Returns how many bytes of a command are decoded into values that take far more memory. The points of an upsert are not among them,
-/// because their payloads stay text.
-pub(crate) fn expanding_bytes(command: &[u8]) -> usize {
+/// Returns how many bytes of a command are decoded into values that may take far more memory, and the number of vectors that it upserts.
+/// The points of an upsert are not among these bytes, because their payloads stay text.
+pub(crate) fn expanding_bytes_and_vectors(command: &[u8]) -> (usize, usize) {
     let inner = unguarded(command);
     let mut rest = inner.strip_prefix(UPSERT_PREFIX);
-    let rest = rest.as_mut().and_then(|rest| skip_points(rest).ok().map(|()| *rest)).unwrap_or(inner);
-    command.len() - inner.len() + rest.len()
+    let skipped = rest.as_mut().and_then(|rest| skip_points(rest).ok().map(|vector_count| (*rest, vector_count)));
+    let (rest, vector_count) = skipped.unwrap_or((inner, 0));
+    (command.len() - inner.len() + rest.len(), vector_count)
 }
 
 /// How many stored points a command changes at most: until that is written, their payloads or vectors are in memory. Upserts (0)
@@ -240,11 +195,8 @@ pub fn changed_points(command: &[u8]) -> usize {
 
 /// Whether a command is a resharding's own, and no caller's change: it copies older points, or prepares that.
 pub fn is_copy(command: &[u8]) -> bool {
-    match command.first() {
-        Some(&COPY_BATCH_FORMAT) => true,
-        Some(&RESHARDING_FORMAT) => !matches!(decode(command), Ok(Command::Resharding(CopyCommand::Within(..)))),
-        _ => false,
-    }
+    matches!(command, [COPY_BATCH_FORMAT | RESHARDING_FORMAT, ..])
+        && !matches!(command, [RESHARDING_FORMAT, WITHIN, ..])
 }
 
 /// Returns whether a command only sets or removes a fence.
@@ -262,7 +214,10 @@ pub fn has_text_ids(op: &PointOp) -> bool {
 pub fn command_has_text_ids(command: &[u8]) -> bool {
     match plain_upsert(command, |id, _, _: &[u8]| id.as_text().is_some()) {
         Some(are_texts) => are_texts.contains(&true),
-        None => matches!(decode(command), Ok(Command::Points(op, _)) if has_text_ids(&op)),
+        None => match decode(command) {
+            Ok(Command::Points(change, ..)) => has_text_ids(&change.into_outline()),
+            _ => false,
+        },
     }
 }
 
@@ -328,11 +283,10 @@ pub fn rerouted(
 ) -> Result<Vec<(usize, Vec<u8>)>, String> {
     let (guard, command) = split_guard(command)?;
     let guard = guard.map(Guard::for_other_shards);
-    let (mut ranges, texts, mut op) = match decode(command)? {
-        Command::Points(op, texts) => (Vec::new(), texts, op),
-        Command::Resharding(CopyCommand::Within(ranges, texts, op)) => (ranges, texts, op),
-        _ => return Err("not a change of points".to_owned()),
+    let Command::Points(change, mut ranges, texts) = decode(command)? else {
+        return Err("not a change of points".to_owned());
     };
+    let mut op = change.into_op()?;
     op.vectors_mut().for_each(|vectors| conversion.apply(vectors));
     ranges.push(from);
     let overlapping = to.iter().enumerate().filter(|(_, range)| ranges.iter().all(|one| range.overlaps(one)));
@@ -354,13 +308,18 @@ pub fn rerouted(
 }
 
 /// Decodes a command without a guard. The error describes what is wrong with it.
-pub(crate) fn decode(bytes: &[u8]) -> Result<Command, String> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<Command<'_>, String> {
+    let points = |op, within, texts| Change::decode(op).map(|change| Command::Points(change, within, texts));
     match bytes.split_first() {
-        Some((&COMMAND_FORMAT, rest)) => {
-            postcard::from_bytes(rest).map(|op| Command::Points(op, Vec::new())).map_err(describe)
+        Some((&COMMAND_FORMAT, op)) => points(op, Vec::new(), Vec::new()).map_err(describe),
+        Some((&TEXTS_FORMAT, mut rest)) => {
+            take(&mut rest).and_then(|texts| points(rest, Vec::new(), texts)).map_err(describe)
         }
-        Some((&TEXTS_FORMAT, rest)) => {
-            postcard::from_bytes(rest).map(|(texts, op)| Command::Points(op, texts)).map_err(describe)
+        Some((&RESHARDING_FORMAT, rest))
+            if let Ok((variant, mut rest)) = postcard::take_from_bytes::<u32>(rest)
+                && variant == u32::from(WITHIN) =>
+        {
+            take(&mut rest).and_then(|(within, texts)| points(rest, within, texts)).map_err(describe)
         }
         Some((&DROPPED_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Dropped).map_err(describe),
         Some((&RESHARDING_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Resharding).map_err(describe),
@@ -376,7 +335,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Command, String> {
 #[cfg(any(test, feature = "testing"))]
 pub fn decode_command(bytes: &[u8]) -> Result<PointOp, String> {
     match decode(bytes)? {
-        Command::Points(op, _) => Ok(op),
+        Command::Points(change, within, _) if within.is_empty() => change.into_op(),
         _ => Err("not a client's command".to_owned()),
     }
 }
@@ -426,6 +385,11 @@ mod tests {
     use super::*;
     use crate::resharding::Fence;
 
+    fn parsed(command: &[u8]) -> (PointOp, Vec<SlotRange>, TextIndexes) {
+        let Ok(Command::Points(change, within, texts)) = decode(command) else { panic!("{command:?}") };
+        (change.into_op().unwrap(), within, texts)
+    }
+
     #[test]
     fn commands_round_trip() {
         let serde_json::Value::Object(payload) = json!({"a": [1, 2.5, null, {"b": "ü"}], "big": u64::MAX}) else {
@@ -440,9 +404,17 @@ mod tests {
             mode: UpsertMode::InsertOnly,
             update_filter: None,
         };
-        assert!(
-            matches!(decode(&encode_command(&op)), Ok(Command::Points(read, texts)) if read == op && texts.is_empty())
-        );
+        let (select, payload) =
+            (PointSelector::Ids(vec![PointId::Num(7)]), Payload::from_json(br#"{"a":[1]}"#).unwrap());
+        let set = PointOp::SetPayload { select: select.clone(), payload: payload.clone(), key: None };
+        let overwrite = PointOp::OverwritePayload { select: select.clone(), payload, key: "b.c".parse().ok() };
+        let (within, texts) =
+            (vec![SlotRange { number: 1, count: 2 }], vec![("t".parse().unwrap(), TextParams::default())]);
+        for op in [op, set, overwrite, PointOp::ClearPayload { select }] {
+            assert_eq!(parsed(&encode_command(&op)), (op.clone(), Vec::new(), Vec::new()));
+            let command = encode_copy_command(&CopyCommand::Within(within.clone(), texts.clone(), op.clone()));
+            assert_eq!(parsed(&command), (op, within.clone(), texts.clone()));
+        }
         assert!(decode(&[9, 1]).is_err());
         assert!(decode(&[]).is_err());
         assert!(decode(&[COMMAND_FORMAT, 0, 1, 0]).is_err());
@@ -455,17 +427,17 @@ mod tests {
         let points = vec![Point { id: PointId::Num(7), vectors: NamedVectors::new(), payload: payload.clone() }];
         let (mode, update_filter) = (UpsertMode::UpdateOnly, Some(Filter::default()));
         let mut command = encode_command(&PointOp::Upsert { points, mode, update_filter: update_filter.clone() });
-        let upsert = Upsert::decode(&command).unwrap().unwrap();
+        let Ok(Command::Points(Change::Upsert(upsert), ..)) = decode(&command) else { panic!() };
         assert!(matches!(upsert.points[0].payload.0, Cow::Borrowed(json) if json == canonical));
         assert_eq!((upsert.mode, upsert.update_filter), (mode, update_filter));
 
         let start = command.windows(canonical.len()).position(|window| window == canonical).unwrap();
         command[start..][..canonical.len()].copy_from_slice(br#"{"b":2,"a":1}"#);
-        let upsert = Upsert::decode(&command).unwrap().unwrap();
+        let Ok(Command::Points(Change::Upsert(upsert), ..)) = decode(&command) else { panic!() };
         assert!(matches!(&upsert.points[0].payload.0, Cow::Owned(json) if json == canonical));
 
         command[start] = b'[';
-        assert!(Upsert::decode(&command).is_err());
+        assert!(decode(&command).is_err());
     }
 
     #[test]
@@ -543,10 +515,7 @@ mod tests {
         ] {
             let op = delete(filter);
             let command = encode_command_with_texts(&op, &texts);
-            assert!(
-                matches!(decode(&command), Ok(Command::Points(read, with)) if read == op && with == texts),
-                "{op:?}"
-            );
+            assert_eq!(parsed(&command), (op.clone(), Vec::new(), texts.clone()));
             assert_eq!(encode_command_with_texts(&op, &TextIndexes::new()), encode_command(&op));
         }
         let others = delete(within(about(Match::Keyword("a b".to_owned()), "t")));

@@ -24,6 +24,7 @@
 //! (the service has done both before the command was proposed).
 
 mod apply;
+mod change;
 mod command;
 mod error;
 mod guard;

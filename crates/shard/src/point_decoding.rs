@@ -29,11 +29,13 @@ pub(crate) fn take_points<'a, P: Deserialize<'a>, T>(
     (0..take::<usize>(bytes)?).map(|_| Ok(point(take(bytes)?, take_vectors(bytes)?, take(bytes)?))).collect()
 }
 
-/// Advances `bytes` past a list of [`quiver_model::Point`], without copying dense vectors or payloads.
-pub(crate) fn skip_points(bytes: &mut &[u8]) -> Result<(), Error> {
+/// Advances `bytes` past a list of [`quiver_model::Point`], without copying dense vectors or payloads. It returns the number of vectors.
+pub(crate) fn skip_points(bytes: &mut &[u8]) -> Result<usize, Error> {
+    let mut vector_count = 0;
     for _ in 0..take::<usize>(bytes)? {
         take::<PointId>(bytes)?;
         for _ in 0..take::<usize>(bytes)? {
+            vector_count += 1;
             take::<&str>(bytes)?;
             if take_dense(bytes)?.is_none() {
                 take::<Vector>(bytes)?;
@@ -41,7 +43,7 @@ pub(crate) fn skip_points(bytes: &mut &[u8]) -> Result<(), Error> {
         }
         take::<&[u8]>(bytes)?;
     }
-    Ok(())
+    Ok(vector_count)
 }
 
 fn take_vectors(bytes: &mut &[u8]) -> Result<NamedVectors, Error> {
@@ -83,7 +85,7 @@ mod tests {
         let point = |id| Point { id: PointId::Num(id), vectors: vectors.clone(), payload: Payload::default() };
         let valid = postcard::to_vec(&vec![point(1), point(500)]).unwrap();
         let mut rest = valid.as_slice();
-        assert_eq!((skip_points(&mut rest), rest.len()), (Ok(()), 0));
+        assert_eq!((skip_points(&mut rest), rest.len()), (Ok(6), 0));
         let check = |bytes: &[u8]| {
             let mut rest = bytes;
             let own = take_points(&mut rest, |id, vectors, payload| Point { id, vectors, payload });

@@ -3,12 +3,11 @@
 //! A parsed payload takes up to sixty times the memory of its text, and applying a log entry must not depend on having that much.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{Path, Payload, Segment};
+use super::{Path, Segment};
 
 /// A change may not multiply its values until the text of a payload is longer than this, which is the default limit of a request. All
 /// replicas must decide alike, so it is not a setting, and it also applies to the log entries of releases that had no limit. A compaction
@@ -28,43 +27,43 @@ pub enum EditError {
 }
 
 /// A change that is prepared for many payloads.
-pub struct TextEdit {
+pub struct TextEdit<'a> {
     /// The path from the root of the payload.
     path: Vec<Segment>,
-    action: Action,
-    /// The length of the text that the action writes.
-    text_bytes: usize,
+    action: Action<'a>,
 }
 
-enum Action {
-    /// It has the text of each new member, and the keys of the members to remove.
-    Merge(BTreeMap<String, String>, BTreeSet<String>),
-    Replace(Vec<u8>),
+enum Action<'a> {
+    Merge(&'a [u8]),
+    Replace(&'a [u8]),
     /// The paths are sorted.
     Remove(Vec<Vec<Segment>>),
 }
 
-impl TextEdit {
-    /// Does what [`Payload::merge_at`] does, or [`Payload::merge`] without a path.
-    pub fn merge(path: Option<&Path>, changes: &Payload) -> TextEdit {
-        let (removed, new): (Vec<_>, Vec<_>) = changes.0.iter().partition(|(_, value)| value.is_null());
-        let new = new.into_iter().map(|(key, value)| (key.clone(), value.to_string())).collect();
-        let removed = removed.into_iter().map(|(key, _)| key.clone()).collect();
-        let (path, text_bytes) = (path.map(segments).unwrap_or_default(), changes.to_json().len());
-        TextEdit { path, text_bytes, action: Action::Merge(new, removed) }
+impl<'a> TextEdit<'a> {
+    /// Does what [`super::Payload::merge_at`] does, or [`super::Payload::merge`] without a path. `changes` is the text of a payload, as it is stored.
+    pub fn merge(path: Option<&Path>, changes: &'a [u8]) -> TextEdit<'a> {
+        TextEdit { path: path.map(segments).unwrap_or_default(), action: Action::Merge(changes) }
     }
 
-    /// Does what [`Payload::replace_at`] does.
-    pub fn replace(path: &Path, value: &Payload) -> TextEdit {
-        let text = value.to_json();
-        TextEdit { path: segments(path), text_bytes: text.len(), action: Action::Replace(text) }
+    /// Does what [`super::Payload::replace_at`] does.
+    pub fn replace(path: &Path, value: &'a [u8]) -> TextEdit<'a> {
+        TextEdit { path: segments(path), action: Action::Replace(value) }
     }
 
-    /// Does what [`Payload::remove_at`] does.
-    pub fn remove(paths: &[Path]) -> TextEdit {
+    /// Does what [`super::Payload::remove_at`] does.
+    pub fn remove(paths: &[Path]) -> TextEdit<'a> {
         let mut paths: Vec<Vec<Segment>> = paths.iter().map(segments).collect();
         paths.sort_unstable();
-        TextEdit { path: Vec::new(), action: Action::Remove(paths), text_bytes: 0 }
+        TextEdit { path: Vec::new(), action: Action::Remove(paths) }
+    }
+
+    /// Returns the length of the text that the action writes.
+    fn text_bytes(&self) -> usize {
+        match self.action {
+            Action::Merge(text) | Action::Replace(text) => text.len(),
+            Action::Remove(_) => 0,
+        }
     }
 
     /// Returns the changed text. Beyond [`PAYLOAD_BYTES_MAX`], a payload may still grow by the size of the change itself, up to
@@ -72,7 +71,7 @@ impl TextEdit {
     pub fn apply(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
         // A step of the path may create an object, and each byte of its key may be an escape of six.
         let created = |step: &Segment| if let Segment::Key(key) = step { 6 * key.len() + 6 } else { 2 };
-        let own_bytes = self.text_bytes + self.path.iter().map(created).sum::<usize>();
+        let own_bytes = self.text_bytes() + self.path.iter().map(created).sum::<usize>();
         self.apply_within(json, (json.len() + own_bytes).clamp(PAYLOAD_BYTES_MAX, GROWN_BYTES_MAX).max(json.len()))
     }
 
@@ -82,12 +81,15 @@ impl TextEdit {
     }
 
     fn apply_within(&self, json: &[u8], bytes_max: usize) -> Result<Vec<u8>, EditError> {
-        let json = str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?;
-        let text = Vec::with_capacity(json.len() + self.text_bytes);
+        let text = Vec::with_capacity(json.len() + self.text_bytes());
         let mut output = Output { text, bytes_max };
-        output.change(json.trim_start(), &self.path, &self.action)?;
+        output.change(as_text(json)?.trim_start(), &self.path, &self.action)?;
         Ok(output.text)
     }
+}
+
+fn as_text(json: &[u8]) -> serde_json::Result<&str> {
+    str::from_utf8(json).map_err(serde::de::Error::custom)
 }
 
 fn segments(path: &Path) -> Vec<Segment> {
@@ -111,13 +113,13 @@ impl Output {
         Ok(())
     }
 
-    fn change(&mut self, value: &str, path: &[Segment], action: &Action) -> Written {
+    fn change(&mut self, value: &str, path: &[Segment], action: &Action<'_>) -> Written {
         match path.split_first() {
             None => self.act(value, action),
             Some((Segment::Key(wanted), rest)) => {
-                let members = members(value, [wanted].into_iter());
+                let added = std::iter::once(Ok((wanted.into(), "null")));
                 self.object(
-                    members,
+                    merged(value, added, |stored, added| stored.or(Some(added))),
                     |_| true,
                     |output, key, value| match key == wanted {
                         true => output.change(value, rest, action),
@@ -134,12 +136,12 @@ impl Output {
         }
     }
 
-    fn act(&mut self, value: &str, action: &Action) -> Written {
+    fn act(&mut self, value: &str, action: &Action<'_>) -> Written {
         match action {
-            Action::Merge(new, removed) => self.object(
-                members(value, new.keys()),
-                |key| !removed.contains(key),
-                |output, key, value| output.push(new.get(key).map_or(value, String::as_str)),
+            Action::Merge(changes) => self.object(
+                merged(value, members(as_text(changes)?), |_, new| (new != "null").then_some(new)),
+                |_| true,
+                |output, _, value| output.push(value),
             ),
             Action::Replace(text) => self.push(text),
             Action::Remove(paths) => self.remove(value, &[paths], 0),
@@ -159,7 +161,7 @@ impl Output {
         let go_on = lists.iter().any(|paths| paths.last().is_some_and(|path| path.len() > depth));
         match value.as_bytes().first().filter(|_| go_on) {
             Some(b'{') => self.object(
-                members(value, std::iter::empty()),
+                members(value),
                 |key| !ends_with(Segment::Key(key.into())),
                 |output, key, value| output.remove(value, &Vec::from_iter(after(Segment::Key(key.into()))), depth + 1),
             ),
@@ -206,24 +208,33 @@ impl Output {
 /// The key of a member, and the text of its value.
 type Member<'a> = (Cow<'a, str>, &'a str);
 
-/// Iterates over the members of an object, which are sorted in every stored payload. Those of the sorted keys `added` that it lacks come in
-/// their places, with the value `null`. A value that is not an object has no members.
-fn members<'a>(
-    value: &'a str,
-    added: impl Iterator<Item = &'a String>,
-) -> impl Iterator<Item = serde_json::Result<Member<'a>>> {
+/// Iterates over the members of an object, which are sorted in every stored payload. A value that is not an object has no members.
+fn members(value: &str) -> impl Iterator<Item = serde_json::Result<Member<'_>>> {
     let mut rest = value.strip_prefix('{').unwrap_or("}");
-    let mut stored = std::iter::from_fn(move || take_member(&mut rest).transpose()).peekable();
-    let mut added = added.peekable();
+    std::iter::from_fn(move || take_member(&mut rest).transpose())
+}
+
+/// Iterates over the members of an object and the sorted members `added`, in the order of their keys. For each added key, `choose` gets
+/// the stored value and the added one, and returns the value of the member unless that is left out.
+fn merged<'a>(
+    value: &'a str,
+    added: impl Iterator<Item = serde_json::Result<Member<'a>>>,
+    choose: impl Fn(Option<&'a str>, &'a str) -> Option<&'a str>,
+) -> impl Iterator<Item = serde_json::Result<Member<'a>>> {
+    let (mut stored, mut added) = (members(value).peekable(), added.peekable());
     std::iter::from_fn(move || {
-        let next = match stored.peek() {
-            Some(Ok((key, _))) => Some(&**key),
-            Some(Err(_)) => return stored.next(),
-            None => None,
-        };
-        match added.next_if(|key| next.is_none_or(|next| key.as_str() <= next)) {
-            Some(key) if Some(key.as_str()) != next => Some(Ok((key.into(), "null"))),
-            _ => stored.next(),
+        loop {
+            match (stored.peek(), added.peek()) {
+                (Some(Ok((own, _))), Some(Ok((new, _)))) if own < new => return stored.next(),
+                (Some(Err(_)), _) | (_, None) => return stored.next(),
+                (_, Some(Err(_))) => return added.next(),
+                _ => {}
+            }
+            let (key, new) = added.next()?.ok()?;
+            let own = stored.next_if(|own| own.as_ref().is_ok_and(|(own, _)| *own == key)).and_then(Result::ok);
+            if let Some(value) = choose(own.map(|(_, value)| value), new) {
+                return Some(Ok((key, value)));
+            }
         }
     })
 }
@@ -251,6 +262,7 @@ mod tests {
     use serde_json::{Map, Value, json};
 
     use super::*;
+    use crate::Payload;
 
     fn key() -> impl Strategy<Value = String> {
         prop::sample::select(vec!["a", "b", "A", "\n", "ü\"", ""]).prop_map(str::to_owned)
@@ -282,14 +294,14 @@ mod tests {
             mut removed in prop::collection::vec(paths(), 0..8),
         ) {
             removed.sort_unstable();
-            let check = |edit: TextEdit, change: &dyn Fn(&mut Payload)| {
+            let check = |edit: TextEdit<'_>, change: &dyn Fn(&mut Payload)| {
                 let mut expected = old.clone();
                 change(&mut expected);
                 assert_eq!(String::from_utf8(edit.apply(&old.to_json()).unwrap()), String::from_utf8(expected.to_json()));
             };
-            check(TextEdit::merge(None, &new), &|payload| payload.merge(&new));
-            check(TextEdit::merge(Some(&path), &new), &|payload| payload.merge_at(&path, &new));
-            check(TextEdit::replace(&path, &new), &|payload| payload.replace_at(&path, &new));
+            check(TextEdit::merge(None, &new.to_json()), &|payload| payload.merge(&new));
+            check(TextEdit::merge(Some(&path), &new.to_json()), &|payload| payload.merge_at(&path, &new));
+            check(TextEdit::replace(&path, &new.to_json()), &|payload| payload.replace_at(&path, &new));
             check(TextEdit::remove(&removed), &|payload| payload.remove_at(&removed));
         }
     }
@@ -297,14 +309,15 @@ mod tests {
     #[test]
     fn beyond_the_limit_a_payload_grows_only_by_the_size_of_a_change() {
         let payload = |value: Value| Payload(value.as_object().unwrap().clone());
-        let fits = |edit: &TextEdit, old: Value| match edit.apply(&payload(old).to_json()) {
+        let fits = |edit: &TextEdit<'_>, old: Value| match edit.apply(&payload(old).to_json()) {
             Err(EditError::TooLarge) => false,
             changed => !changed.unwrap().is_empty(),
         };
-        let in_each = TextEdit::merge(Some(&"list[]".parse().unwrap()), &payload(json!({"a": "x".repeat(1 << 20)})));
+        let long = payload(json!({"a": "x".repeat(1 << 20)})).to_json();
+        let in_each = TextEdit::merge(Some(&"list[]".parse().unwrap()), &long);
         assert_eq!([31, 32].map(|len| fits(&in_each, json!({"list": vec![0; len]}))), [true, false]);
 
-        let set = |path: &str| TextEdit::merge(Some(&path.parse().unwrap()), &payload(json!({"a": 1})));
+        let set = |path: &str| TextEdit::merge(Some(&path.parse().unwrap()), br#"{"a":1}"#);
         let large = || json!({"list": vec![0; 100], "text": "x".repeat(PAYLOAD_BYTES_MAX)});
         assert_eq!(["new.key", "list[]"].map(|path| fits(&set(path), large())), [true, false]);
     }

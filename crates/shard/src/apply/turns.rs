@@ -1,7 +1,7 @@
 //! Lets the shards of a node take turns at applying large changes.
 //!
 //! A log entry cannot be refused, and no request is charged for applying it. One shard needs bounded memory for that, but a write goes to
-//! many shards at once. A shard that needs both kinds of turn takes the one for its commands first.
+//! many shards at once. A shard that needs several kinds of turn takes them in the order of [`MemoryUse`].
 
 use std::sync::Arc;
 
@@ -9,28 +9,59 @@ use quiver_core::memory::{ApplyTurn, Memory, MemoryUse};
 use quiver_storage::StorageError;
 
 use super::{Applier, Entry};
-use crate::command::{PART_BYTES_MAX, brings_payload, expanding_bytes};
+use crate::command::{PART_BYTES_MAX, expanding_bytes_and_vectors, upserted_points};
 
 /// Decoding takes up to about this many times the size of a command.
 const DECODED_PER_ENCODED: usize = 64;
-/// Smaller commands need no turn.
-const LARGE_COMMAND_BYTES: usize = 128 << 10;
-/// This is the limit for a change of payloads, which hundreds of shards may hold while they wait for their turns at stored points.
-const LARGE_PAYLOAD_BYTES: usize = 8 << 10;
+/// An upserted point takes about this much memory until it is written, and each of its vectors this much beside its numbers.
+const POINT_BYTES: usize = 1_600;
+const VECTOR_BYTES: usize = 256;
+/// Hundreds of shards can take this much at once, so it needs no turn.
+const SMALL_BYTES: usize = 512 << 10;
+
+/// Returns the memory that a command takes once it is decoded, and the memory of the points that it upserts.
+fn memory_of(command: &[u8]) -> (usize, usize) {
+    let is_long = command.len() * DECODED_PER_ENCODED > SMALL_BYTES;
+    let (bytes, vector_count) = if is_long { expanding_bytes_and_vectors(command) } else { (0, 0) };
+    let point_count = upserted_points(command).unwrap_or(0).min(command.len());
+    (bytes * DECODED_PER_ENCODED, point_count * POINT_BYTES + vector_count * VECTOR_BYTES)
+}
+
+/// The memory that a batch of entries needs. Its commands are decoded one at a time, but their points are written together.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Needs {
+    pub(super) command_bytes: usize,
+    pub(super) point_bytes: usize,
+}
+
+impl Needs {
+    pub(super) fn of(entries: &[Entry<'_>]) -> Needs {
+        let add = |needs: Needs, (command, points): (usize, usize)| Needs {
+            command_bytes: needs.command_bytes.max(command),
+            point_bytes: needs.point_bytes + points,
+        };
+        entries.iter().filter_map(|entry| entry.command).map(memory_of).fold(Needs::default(), add)
+    }
+}
 
 impl Applier {
-    /// Calls `apply`, but first waits for a turn if one of the commands is large once it is decoded.
-    pub(super) fn in_turn<T>(&self, entries: &[Entry<'_>], apply: impl FnOnce() -> T) -> T {
-        let is_large = |command: &&[u8]| {
-            let bytes_max = if brings_payload(command) { LARGE_PAYLOAD_BYTES } else { LARGE_COMMAND_BYTES };
-            command.len() > bytes_max && expanding_bytes(command) > bytes_max
-        };
-        let bytes = entries.iter().filter_map(|entry| entry.command).filter(is_large).map(expanding_bytes).max();
-        let Some((bytes, memory)) = bytes.and_then(|bytes| Some((bytes, self.memory()?))) else { return apply() };
-        let _turn = memory.wait_for_commands((bytes * DECODED_PER_ENCODED) as u64);
+    /// Calls `apply`, which takes `bytes` of memory. If that is much, it first waits for a turn.
+    pub(super) fn in_turn<T>(&self, (usage, bytes): (MemoryUse, usize), apply: impl FnOnce() -> T) -> T {
+        let Some(memory) = (bytes > SMALL_BYTES).then(|| self.memory()).flatten() else { return apply() };
+        let _turn = memory.wait_for_bytes(usage, bytes as u64);
         let applied = apply();
-        release(&memory, bytes * DECODED_PER_ENCODED);
+        release(&memory, bytes);
         applied
+    }
+
+    /// Returns a function for a scan to call before each few payloads. It ends the scan's turn and waits for the next one, so that a
+    /// long scan does not hold up the others.
+    pub(super) fn scan_turns(&self) -> impl FnMut() {
+        let mut turn = None;
+        move || {
+            turn.take();
+            turn = self.memory().map(|memory| memory.wait_for_turn(MemoryUse::Scans));
+        }
     }
 
     /// Waits for a turn to change stored points. How large they are is known only once they have been read.

@@ -53,6 +53,17 @@ impl Reader {
         self.resolve(self.bounds(pin, filter, stop)?, pin, filter, stop)
     }
 
+    /// Like [`Reader::evaluate_filter`]. It calls `pause` before each [`PAYLOADS_AT_ONCE`] payloads that it reads.
+    pub(crate) fn evaluate_filter_pausing(
+        &self,
+        pin: &Pin<'_>,
+        filter: &Filter,
+        stop: &Stop,
+        mut pause: impl FnMut(),
+    ) -> Result<RoaringBitmap, ReadError> {
+        self.resolve_pausing(self.bounds(pin, filter, stop)?, filter, stop, &mut pause)
+    }
+
     /// Evaluates `filter` with the indexes. The pin keeps slots from being reused until the caller has checked the
     /// rest.
     pub(super) fn bounds(&self, pin: &Pin<'_>, filter: &Filter, stop: &Stop) -> Result<Bounds, ReadError> {
@@ -115,6 +126,16 @@ impl Reader {
         filter: &Filter,
         stop: &Stop,
     ) -> Result<RoaringBitmap, ReadError> {
+        self.resolve_pausing(bounds, filter, stop, &mut || ())
+    }
+
+    fn resolve_pausing(
+        &self,
+        bounds: Bounds,
+        filter: &Filter,
+        stop: &Stop,
+        pause: &mut dyn FnMut(),
+    ) -> Result<RoaringBitmap, ReadError> {
         let mut open = &bounds.upper - &bounds.lower;
         let mut matching = bounds.lower;
         if open.is_empty() {
@@ -128,11 +149,12 @@ impl Reader {
         let texts = self.state.text_fields();
         let condition = CompiledFilter::with_texts(filter, &texts).until(stop);
         if condition.needs_payload() && open.len() > self.state.point_count() / SCANNED_PER_LOOKUP {
-            matching |= self.scan_payloads(&condition, &open, &bounds.present, stop)?;
+            matching |= self.scan_payloads(&condition, &open, &bounds.present, stop, pause)?;
         } else {
             let slots: Vec<Slot> = open.iter().map(Slot).collect();
             for chunk in slots.chunks(PAYLOADS_AT_ONCE) {
                 stop.poll()?;
+                pause();
                 let mut points: Vec<(PointId, Slot)> =
                     chunk.iter().filter_map(|slot| Some((self.state.slots.get(*slot)?.0, *slot))).collect();
                 points.sort_unstable();
@@ -154,15 +176,20 @@ impl Reader {
         open: &RoaringBitmap,
         present: &RoaringBitmap,
         stop: &Stop,
+        pause: &mut dyn FnMut(),
     ) -> Result<RoaringBitmap, ReadError> {
+        pause();
         let view = if self.state.point_count() > CACHED_SCAN_POINTS_MAX {
             self.state.store.view().uncached()
         } else {
             self.state.store.view()
         };
         let (mut matching, mut moved) = (RoaringBitmap::new(), BTreeSet::new());
-        for stored in view.iter_partial_payloads(None, condition.payload_keys()) {
+        for (number, stored) in (1..).zip(view.iter_partial_payloads(None, condition.payload_keys())) {
             stop.poll()?;
+            if number % PAYLOADS_AT_ONCE == 0 {
+                pause();
+            }
             let (id, payload) = stored?;
             let Some(Slot(slot)) = self.state.location_of(&id).map(|location| location.slot) else { continue };
             let is_open = open.contains(slot);

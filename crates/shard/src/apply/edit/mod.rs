@@ -23,22 +23,22 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use quiver_core::index::Column;
-use quiver_core::memory::ApplyTurn;
+use quiver_core::memory::{ApplyTurn, MemoryUse};
 use quiver_model::ids::SlotRange;
 use quiver_model::payload::TextEdit;
 use quiver_model::point::vectors_bytes;
 use quiver_model::write::{PointVectors, UpsertMode};
-use quiver_model::{
-    Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, Vector, VectorName,
-};
+use quiver_model::{Filter, NamedVectors, PointId, PointOp, PointSelector, PointVersion, Slot, Vector, VectorName};
 use quiver_paging::slots::{Pin, PointLocation};
 use quiver_payload::filter::{CompiledFilter, TextFields, for_log, has_text_conditions, needs_vectors};
 use quiver_payload::index::{FieldSpec, Signature};
 use quiver_storage::{PointHead, ShardBatch, StorageError};
 
+use super::turns::Needs;
 use super::update::{MemoryUpdate, NewPayload};
 use super::{Applier, BEFORE_PARTS, Entry};
-use crate::command::{Command, LazyPoint, PART_BYTES_MAX, Upsert, decode, split_guard};
+use crate::change::{Change, LazyPoint, Upsert};
+use crate::command::{Command, PART_BYTES_MAX, decode, split_guard};
 use crate::lazy_payload::LazyPayload;
 use crate::resharding::{ReshardingState, refused};
 use crate::state::State;
@@ -76,17 +76,22 @@ impl Applier {
         (position, if_large): (&[u8], IfLarge),
         before_filter: &dyn Fn(),
     ) -> Result<Option<Vec<Outcome>>, StorageError> {
-        self.in_turn(entries, || self.apply_now(entries, (position, if_large), before_filter))
+        let needs = Needs::of(entries);
+        self.in_turn((MemoryUse::Commands, needs.command_bytes), || {
+            // These may be held for long, and upserts of other shards should not wait for that.
+            let (_applying, writer) = (self.applying.lock(), self.writer.lock());
+            let apply = || self.apply_now(entries, (position, if_large), before_filter, writer);
+            self.in_turn((MemoryUse::Points, needs.point_bytes), apply)
+        })
     }
 
-    fn apply_now(
-        &self,
-        entries: &[Entry<'_>],
+    fn apply_now<'a>(
+        &'a self,
+        entries: &[Entry<'a>],
         (position, if_large): (&[u8], IfLarge),
-        before_filter: &dyn Fn(),
+        before_filter: &'a dyn Fn(),
+        writer: MutexGuard<'a, ()>,
     ) -> Result<Option<Vec<Outcome>>, StorageError> {
-        let _applying = self.applying.lock();
-        let writer = self.writer.lock();
         let mut edit = Edit {
             applier: self,
             state: &self.state,
@@ -160,7 +165,7 @@ struct Edit<'a> {
     has_drops: bool,
     /// As of the entries applied so far.
     resharding: ReshardingState,
-    /// A filter selects only points that are in all these ranges.
+    /// The filter of the current command selects only points that are in all these ranges.
     within: Vec<SlotRange>,
     /// As [`State::columns_match_store`]. Otherwise vectors are read from the store, so that the result depends only on
     /// the log.
@@ -181,16 +186,15 @@ impl<'a> Edit<'a> {
         let damaged = |what: String| applier.damaged_entry(index, &what);
         let (guard, command) = split_guard(command).map_err(damaged)?;
         self.guard = guard.unwrap_or_default();
-        if let Some(upsert) = Upsert::decode(command).map_err(damaged)? {
-            self.texts = TextFields::default();
-            return self.unless_refused(|edit| edit.upsert(upsert, index));
-        }
         match decode(command).map_err(damaged)? {
-            Command::Points(op, texts) => {
-                self.texts = text_fields_of(texts);
-                self.unless_refused(|edit| edit.apply(op, index))
+            Command::Points(change, within, texts) => {
+                (self.within, self.texts) = (within, text_fields_of(texts));
+                self.unless_refused(|edit| match change {
+                    Change::Upsert(upsert) => edit.upsert(upsert, index),
+                    Change::Other(op, payload) => edit.apply(op, &payload, index),
+                })
             }
-            Command::Resharding(command) => self.apply_resharding(command, index),
+            Command::Resharding(command) => Ok(self.apply_resharding(command)),
             Command::CopyBatch(source, token, copy_batch) => self.copy_batch(source, token, copy_batch, index),
             Command::Dropped(counts) => {
                 for (name, count) in counts {
@@ -258,15 +262,19 @@ impl<'a> Edit<'a> {
         }
     }
 
-    fn apply(&mut self, mut op: PointOp, version: PointVersion) -> Result<Outcome, StorageError> {
-        // A delete also removes expired points, and an upsert looks for them itself.
-        if !matches!(op, PointOp::Delete { .. } | PointOp::Upsert { .. }) {
+    /// Applies a [`Change::Other`].
+    fn apply(
+        &mut self,
+        mut op: PointOp,
+        payload: &LazyPayload<'a>,
+        version: PointVersion,
+    ) -> Result<Outcome, StorageError> {
+        // A delete also removes expired points.
+        if !matches!(op, PointOp::Delete { .. }) {
             self.leave_out_expired(&mut op)?;
         }
         match op {
-            PointOp::Upsert { points, mode, update_filter } => {
-                self.upsert(Upsert::from_points(points, mode, update_filter), version)
-            }
+            PointOp::Upsert { .. } => unreachable!("it is decoded as `Change::Upsert`"),
             PointOp::Delete { select } => {
                 let Selected { present, missing } = self.select(&select)?;
                 let changed = present.len() as u64;
@@ -282,17 +290,16 @@ impl<'a> Edit<'a> {
                 self.update_vectors(points, update_filter.as_ref(), version)
             }
             PointOp::DeleteVectors { select, names } => self.delete_vectors(&select, &names, version),
-            PointOp::SetPayload { select, payload, key } => {
-                self.edit_payloads(&select, version, &TextEdit::merge(key.as_ref(), &payload))
+            PointOp::SetPayload { select, key, .. } => {
+                self.edit_payloads(&select, version, &TextEdit::merge(key.as_ref(), &payload.0))
             }
-            PointOp::OverwritePayload { select, payload, key: None } => {
-                self.replace_payloads(&select, version, &payload)
+            PointOp::OverwritePayload { select, key: None, .. } | PointOp::ClearPayload { select } => {
+                self.replace_payloads(&select, version, payload)
             }
-            PointOp::OverwritePayload { select, payload, key: Some(path) } => {
-                self.edit_payloads(&select, version, &TextEdit::replace(&path, &payload))
+            PointOp::OverwritePayload { select, key: Some(path), .. } => {
+                self.edit_payloads(&select, version, &TextEdit::replace(&path, &payload.0))
             }
             PointOp::DeletePayload { select, keys } => self.edit_payloads(&select, version, &TextEdit::remove(&keys)),
-            PointOp::ClearPayload { select } => self.replace_payloads(&select, version, &Payload::default()),
         }
     }
 
@@ -511,7 +518,11 @@ impl<'a> Edit<'a> {
             other => unreachable!("a filter needs no field index, but failed: {other}"),
         };
         // Points that these commands have changed are checked separately, below.
-        let stored = self.applier.reader.evaluate_filter(&pin, filter, stop).map_err(failed)?;
+        let stored = self
+            .applier
+            .reader
+            .evaluate_filter_pausing(&pin, filter, stop, self.applier.scan_turns())
+            .map_err(failed)?;
         let stored = stored.iter().filter_map(|slot| slots.get(Slot(slot))).map(|(id, _)| id);
         let mut matching: BTreeSet<PointId> = stored.filter(|id| !self.pending.contains_key(id)).collect();
         for id in self.pending.keys() {

@@ -30,7 +30,7 @@ impl<'a> Edit<'a> {
         let Some(at) = self.guard.written_at() else { return Ok(payload) };
         let mut time = Payload::default();
         note_written_at(&mut time, at);
-        let timed = TextEdit::merge(None, &time).apply_unlimited(&payload.0);
+        let timed = TextEdit::merge(None, &time.to_json()).apply_unlimited(&payload.0);
         Ok(LazyPayload(timed.map_err(|error| self.applier.damaged_entry(version, &error.to_string()))?.into()))
     }
 
@@ -38,7 +38,7 @@ impl<'a> Edit<'a> {
         &mut self,
         select: &PointSelector,
         version: PointVersion,
-        edit: &TextEdit,
+        edit: &TextEdit<'_>,
     ) -> Result<Outcome, StorageError> {
         self.put_payloads(select, version, |this, id| match edit.apply(&this.payload(id)?.0) {
             Ok(json) => Ok(Some(LazyPayload(json.into()))),
@@ -52,9 +52,8 @@ impl<'a> Edit<'a> {
         &mut self,
         select: &PointSelector,
         version: PointVersion,
-        payload: &Payload,
+        payload: &LazyPayload<'a>,
     ) -> Result<Outcome, StorageError> {
-        let payload = LazyPayload::from(payload);
         self.put_payloads(select, version, |_, _| Ok(Some(payload.clone())))
     }
 

@@ -5,16 +5,12 @@ use std::collections::BTreeSet;
 use quiver_model::{PointId, PointVersion, ShardId};
 use quiver_storage::StorageError;
 
-use super::{Edit, Pending, text_fields_of};
-use crate::command::Upsert;
+use super::{Edit, Pending};
+use crate::change::Upsert;
 use crate::{CopyBatch, CopyCommand, Outcome};
 
 impl Edit<'_> {
-    pub(super) fn apply_resharding(
-        &mut self,
-        command: CopyCommand,
-        version: PointVersion,
-    ) -> Result<Outcome, StorageError> {
+    pub(super) fn apply_resharding(&mut self, command: CopyCommand) -> Outcome {
         match command {
             CopyCommand::Fence(by) => self.resharding.fence(by),
             CopyCommand::Unfence(by) => self.resharding.unfence(by),
@@ -23,17 +19,11 @@ impl Edit<'_> {
                 let outcome = resharding
                     .attach((source, share), claim, (round, token, after), || !self.has_any(|id| share.owns(id)));
                 self.resharding = resharding;
-                return Ok(outcome);
-            }
-            CopyCommand::Within(ranges, texts, op) => {
-                self.texts = text_fields_of(texts);
-                self.within = ranges;
-                let outcome = self.unless_refused(|edit| edit.apply(op, version));
-                self.within = Vec::new();
                 return outcome;
             }
+            CopyCommand::Within(..) => unreachable!("it is decoded as a change of points"),
         }
-        Ok(Outcome::default())
+        Outcome::default()
     }
 
     /// Stores points copied from another shard.
