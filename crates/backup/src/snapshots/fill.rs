@@ -17,7 +17,8 @@ use quiver_model::write::UpsertMode;
 use quiver_runtime::task;
 use quiver_runtime::timing::{RECOVERY_INDEX_TIMEOUT, RECOVERY_LEADER_TIMEOUT};
 use quiver_shard::{command_has_text_ids, decode_stored_upsert, encode_stored_upsert};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 use super::cold::Offloads;
@@ -34,6 +35,40 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const PROPOSALS_MAX: usize = 4;
 /// A larger block waits for all proposals before it, because each of them is held in several copies.
 const SHARED_BLOCK_BYTES_MAX: usize = 8 << 20;
+
+fn is_large(item: &Item) -> bool {
+    matches!(item, Item::Points(command) if command.len() > SHARED_BLOCK_BYTES_MAX)
+}
+
+/// The items of a snapshot. Another thread reads one block ahead, except after a large one.
+struct Items {
+    receiver: mpsc::Receiver<(Item, oneshot::Sender<()>)>,
+    /// The reader waits until this is dropped, if the last item is large.
+    in_use: Option<oneshot::Sender<()>>,
+}
+
+impl Items {
+    fn read(read: ReadItems) -> (Items, JoinHandle<Result<(), SnapshotError>>) {
+        let (sender, receiver) = mpsc::channel(1);
+        let reading = task::spawn_blocking(move || {
+            read(&mut |item| {
+                let ((in_use, used), must_wait) = (oneshot::channel(), is_large(&item));
+                // The receiver is dropped when a proposal fails, and that error is returned.
+                sender.blocking_send((item, in_use)).map_err(|_| SnapshotError::Damaged("given up"))?;
+                must_wait.then(|| used.blocking_recv());
+                Ok(())
+            })
+        });
+        (Items { receiver, in_use: None }, reading)
+    }
+
+    async fn recv(&mut self) -> Option<Item> {
+        self.in_use = None;
+        let (item, in_use) = self.receiver.recv().await?;
+        self.in_use = Some(in_use);
+        Some(item)
+    }
+}
 
 /// A collection to be created.
 pub(super) struct Temporary {
@@ -112,13 +147,7 @@ impl Snapshots {
 
     /// Writes the points of the snapshot's collections to the temporary ones, which are in the same order.
     async fn fill(&self, read: ReadItems, temporaries: &[CollectionName]) -> Result<(), Error> {
-        // One block is read ahead while another is proposed.
-        let (sender, mut items) = mpsc::channel::<Item>(1);
-        let reading = task::spawn_blocking(move || {
-            // The receiver is dropped when a proposal fails, and that error is returned.
-            let given_up = |_| SnapshotError::Damaged("given up");
-            read(&mut |item| sender.blocking_send(item).map_err(given_up))
-        });
+        let (mut items, reading) = Items::read(read);
         let (mut temporaries, mut offloads) = (temporaries.iter(), Offloads::new(self.cold_storage.get()));
         let mut next = items.recv().await;
         while let Some(item) = next {
@@ -142,12 +171,7 @@ impl Snapshots {
     }
 
     /// Writes the points and the graphs of one shard, and returns the item that follows them. A cold shard without points is not woken.
-    async fn fill_shard(
-        &self,
-        name: &str,
-        place: &ShardPlace,
-        items: &mut mpsc::Receiver<Item>,
-    ) -> Result<Option<Item>, Error> {
+    async fn fill_shard(&self, name: &str, place: &ShardPlace, items: &mut Items) -> Result<Option<Item>, Error> {
         let mut next = items.recv().await;
         if !matches!(next, Some(Item::Points(_) | Item::Graph(_))) {
             return Ok(next);
@@ -158,7 +182,7 @@ impl Snapshots {
         let (mut proposals, mut graph_nodes) = (FuturesUnordered::new(), self.replica_nodes(shard));
         loop {
             // All other items need the preceding points to be applied.
-            let is_small = matches!(&next, Some(Item::Points(command)) if command.len() <= SHARED_BLOCK_BYTES_MAX);
+            let is_small = matches!(&next, Some(item @ Item::Points(_)) if !is_large(item));
             let in_flight_max = if is_small { PROPOSALS_MAX - 1 } else { 0 };
             while proposals.len() > in_flight_max {
                 proposals.try_next().await?;
@@ -168,7 +192,7 @@ impl Snapshots {
                 Some(Item::Points(command)) => {
                     let command = named_for_log(&route.collection.config, command).ok_or_else(file_changed)?;
                     proposals.push(self.propose_until_applied(&route, shard, command));
-                    // Taking the next block first would let the reader get one more block ahead.
+                    // Taking the next item lets the reader go on.
                     if !is_small {
                         proposals.try_next().await?;
                     }
@@ -201,6 +225,9 @@ impl Snapshots {
                 || EngineError::Unavailable { why: format!("shard {shard} of the recovered collection was removed") };
             let shard_route = self.control.shard_route(&route.collection, shard).map_err(|_| gone())?;
             let sent = async {
+                // The log and the store are going to copy it.
+                let memory = self.control.memory().request();
+                memory.add_body(command.len())?;
                 if let Some(running) = shard_route.local() {
                     self.control.wait_for_index(running, None).await?;
                 }
