@@ -175,6 +175,20 @@ def test_later_rounds_rescore_few_of_the_many_points_that_could_fill_the_groups(
         assert [len(group["hits"]) for group in found] == [3] * 5 and 0 < reads <= 400, key
 
 
+def test_a_formula_of_a_later_round_gets_the_scores_of_all_prefetches(site):
+    """The first 100 hits of both prefetches are of one group. The second prefetch has the other points in reverse order."""
+    start(node := site.node())
+    vector = {"size": 1, "distance": "Dot"}
+    call(node, "PUT", "/collections/c", {"vectors": {"a": vector, "b": vector}, "hnsw_config": {"m": 0}})
+    rows = [(2_000 - n, 2_000 - n if n < 100 else 2 * n) for n in range(900)]
+    points = [{"id": n, "vector": {"a": [a], "b": [b]}, "payload": {"kind": int(n >= 100)}} for n, (a, b) in enumerate(rows)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    prefetch = [{"query": [1], "using": name} for name in "ab"]
+    body = {"prefetch": prefetch, "query": {"formula": {"sum": ["$score[0]", "$score[1]"]}}, "group_by": "kind", "limit": 2}
+    hits = [hit for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"] for hit in group["hits"]]
+    assert [(hit["id"], hit["score"]) for hit in hits] == [(n, sum(rows[n])) for n in (0, 1, 2, 899, 898, 897)]
+
+
 def test_later_rounds_keep_the_hits_that_wider_prefetches_do_not_return(site):
     start(node := site.node())
     call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "hnsw_config": {"m": 0}})

@@ -50,7 +50,9 @@ impl Engine {
         };
         let size = |groups: &[HitsOfGroup]| (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum::<usize>());
         let (mut groups, mut lists) = (Vec::new(), Lists::new());
-        let (mut limits, mut choice) = (PREFETCH_LIMITS.into_iter(), GROWTH);
+        // A formula needs a point's score from every prefetch that has found it, and reads no more than grouping does.
+        let (mut limits, mut choice) =
+            (PREFETCH_LIMITS.into_iter(), if has_formula(&level) { usize::MAX } else { GROWTH });
         limits.next().into_iter().for_each(|least| _ = widen_prefetches(&mut level, least));
         loop {
             if uses_ranks(&level) {
@@ -139,6 +141,10 @@ impl<'a> Round<'a> {
 /// Whether a level gives each hit of its prefetches a new score that does not depend on the other hits.
 fn rescores(level: &Level) -> bool {
     matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
+}
+
+fn has_formula(level: &Level) -> bool {
+    matches!(level.core.ranking, Resolved::Formula(_)) || level.prefetches.iter().any(has_formula)
 }
 
 /// Whether the scores of a level may depend on which other points its prefetches have found.
