@@ -46,6 +46,8 @@ const HEARTBEAT_BATCH_TIMEOUT: Duration = Duration::from_secs(3);
 const HEARTBEAT_BATCH_MAX: usize = 1_024;
 /// A larger read is sent as a separate call, because it would delay those behind it on a stream.
 const STREAMED_BYTES_MAX: usize = 64 << 10;
+/// The buffers of a stream never shrink on either node, so it is replaced after a larger response.
+const KEPT_BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// What to do if the address has no port for other nodes, but for clients.
 const WRONG_PORT: &str = "that port is for clients: nodes listen for each other on `cluster.p2p.port`, by default 6335";
@@ -301,6 +303,9 @@ impl PeerClients {
         {
             let answer = timeout(within, exchange.call(new_call(node, body.clone(), within))).await;
             if let Some(answer) = answer.map_err(|_| late(node, within))? {
+                if matches!(&answer.outcome, Some(Outcome::Body(body)) if body.len() > KEPT_BUFFER_BYTES_MAX) {
+                    self.exchanges.lock().retain(|_, other| !Arc::ptr_eq(other, &exchange));
+                }
                 return from_answer(node, Ok(answer));
             }
         }
