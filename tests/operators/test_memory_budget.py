@@ -331,6 +331,59 @@ def test_shards_decode_a_large_change_in_turn(node, path, change):
     call(node, "POST", f"/collections/many/points{path}?wait=true", change | {"filter": {}})
 
 
+def test_a_change_of_payloads_by_a_full_text_filter_in_many_shards(node):
+    call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 64})
+    call(node, "PUT", "/collections/many/index?wait=true", {"field_name": "text", "field_schema": "text"})
+    node.write("many", range(512), payload={"text": "red"})
+    change = {"filter": {"must": {"key": "text", "match": {"text": "red"}}}, "payload": {"items": OBJECTS * 15}}
+    call(node, "POST", "/collections/many/points/payload?wait=true", change)
+    assert call(node, "GET", "/collections/many/points/511")["payload"] == {"text": "red"} | change["payload"]
+
+
+def test_shards_upsert_many_small_points_in_turn(node):
+    call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 16, "hnsw_config": {"m": 0}})
+    call(node, "PUT", "/collections/many/points?wait=true", {"batch": {"ids": list(range(230_000)), "vectors": [[1, 1]] * 230_000}})
+    assert call(node, "POST", "/collections/many/points/count", {})["count"] == 230_000
+
+
+def test_shards_scan_large_payloads_in_turn(node):
+    call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 48})
+    node.write("many", range(96))
+    call(node, "POST", "/collections/many/points/payload?wait=true", {"filter": {}, "payload": {"text": "lorem ipsum " * 400_000}})
+    call(node, "POST", "/collections/many/points/delete?wait=true", {"filter": {"must": {"key": "text", "match": {"text": "dolor"}}}})
+    assert call(node, "POST", "/collections/many/points/count", {})["count"] == 96
+
+
+def test_a_follower_does_not_parse_the_payload_of_a_change(site):
+    nodes = connect_nodes([site.node(), site.node(), limited(site.node())])
+    start(*nodes)
+    wait_for_voters(nodes)
+    call(nodes[0], "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "replication_factor": 3})
+    nodes[0].write("c", [0])
+    call(nodes[0], "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"items": OBJECTS * 600, "tag": 1}})
+    assert eventually(lambda: count(nodes[2], {"key": "tag", "match": {"value": 1}})) == 1
+    assert peak_mib(nodes[2]) < LIMIT_MIB / 2
+
+
+def test_a_snapshot_with_points_that_are_too_large_for_the_memory(node):
+    node.write("c", range(1, 5))
+    for key in "abcd":
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [1, 2, 3], "payload": {key: random.randbytes(10_000_000).hex()}})
+    path = next(node.scratch.rglob(call(node, "POST", "/collections/c/snapshots")["name"]))
+    with pytest.raises(Refused, match=TOO_LARGE):
+        call(node, "PUT", "/collections/copy/snapshots/recover?wait=true", {"location": f"file://{path}"})
+
+
+@pytest.mark.parametrize("path", ["/scroll", "/query", "/search/matrix/pairs"])
+def test_a_read_whose_long_list_fits_twice_but_not_three_times(node, path):
+    for length in range(1_500_000, 3_000_001, 500_000):
+        body = {"filter": {"must": {"key": "tag", "match": {"any": ["a"] * length}}}} if "matrix" in path else {"with_vector": ["words"] * length}
+        try:
+            eventually(lambda body=body: call(node, "POST", POINTS + path, body))
+        except Refused as refusal:
+            assert re.search(TOO_LARGE, str(refusal))
+
+
 def test_shards_multiply_payloads_in_turn(node):
     call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 8})
     node.write("many", range(24), payload={"words": [{}] * 200})

@@ -86,8 +86,8 @@ impl Engine {
         let mut retry = RetryState::new(self);
         let result: Result<T, Error> = async {
             let _call = self.control.begin_request()?;
-            // Each attempt works on a copy of the request.
-            quiver_meter::check_room_for_copy()?;
+            // Each attempt works on a copy of the request, and its steps copy filters and selectors again.
+            quiver_meter::keep_room_for_copies()?;
             loop {
                 let route = match self.route_for_read(&context, name, reach, options).await {
                     Err(Error::SeveralCollections { .. }) if accepts == Accepts::Several => {

@@ -38,6 +38,8 @@ struct State {
     reserved: u64,
     /// What its threads are allocating in steps that cannot poll. A step ends when the counts of its thread are next taken.
     announced: u64,
+    /// The room that it keeps for a copy of the request, which any step may make without a check.
+    spare: u64,
     /// What later steps are going to need, and how much it will then hold.
     expected: u64,
     expected_peak: u64,
@@ -54,13 +56,13 @@ struct State {
 
 impl State {
     fn bytes(&self) -> u64 {
-        (self.measured + self.announced).max(self.reserved).max(self.expected_peak)
+        (self.measured + self.announced.max(self.spare)).max(self.reserved).max(self.expected_peak)
     }
 
     fn publish(&mut self, budget: &Budget) {
         let (bytes, measured) = (self.bytes() / UNIT_BYTES * UNIT_BYTES, self.measured / UNIT_BYTES * UNIT_BYTES);
-        if let freed @ 1.. = std::mem::replace(&mut self.published_measured, measured).saturating_sub(measured) {
-            budget.note_freed(freed);
+        if measured != self.published_measured {
+            budget.change_measured(std::mem::replace(&mut self.published_measured, measured), measured);
         }
         if bytes != self.published {
             budget.change(std::mem::replace(&mut self.published, bytes), bytes);
@@ -109,7 +111,9 @@ impl Account {
     /// Ends the counting: the request holds nothing but the `bytes` of its encoded response.
     pub fn settle(&self, bytes: usize) {
         flush();
-        self.change(|state| (state.is_counting, state.measured, state.expected_peak) = (false, bytes as u64, 0));
+        self.change(|state| {
+            (state.is_counting, state.measured, state.spare, state.expected_peak) = (false, bytes as u64, 0, 0)
+        });
     }
 
     /// Adds to what the request is known to need, whether it has allocated that yet or not. The bytes stay reserved even if this fails.
@@ -174,6 +178,16 @@ impl Account {
         })
     }
 
+    /// See [`crate::keep_room_for_copies`].
+    pub(crate) fn keep_room_for_copies(&self) -> Result<(), Refusal> {
+        self.grow(|state| {
+            if state.spare == 0 && state.measured > SMALL_BYTES {
+                state.spare = state.measured;
+            }
+            state.admit(state.bytes().max(2 * state.measured + state.spare), self.budget())
+        })
+    }
+
     /// See [`crate::expect`].
     pub(crate) fn expect(&self, bytes: u64, sum_max: u64) -> Result<(), Refusal> {
         self.grow(|state| {
@@ -199,7 +213,7 @@ impl Account {
 impl Drop for Shared {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        (state.measured, state.reserved, state.announced, state.expected_peak) = (0, 0, 0, 0);
+        (state.measured, state.reserved, state.announced, state.spare, state.expected_peak) = (0, 0, 0, 0, 0);
         state.publish(&self.budget);
         if state.has_reserve {
             self.budget.return_reserve();

@@ -26,12 +26,17 @@ pub enum Refusal {
 /// Returns the garbage of the allocator to the system, and then measures the resident memory of the process.
 pub type Collector = fn() -> Option<u64>;
 
-/// The memory for requests and their responses: seven eighths of what everything else leaves free.
+/// The memory for requests and their responses: seven eighths of what everything else leaves free. While there are several large requests,
+/// it is three quarters, because their writes and their reads on other nodes cause work that no account counts.
 #[derive(Debug, Default)]
 pub struct Budget {
     limit_bytes: AtomicU64,
     /// The sum of all accounts.
     held_bytes: AtomicU64,
+    /// The part of that which requests have allocated. The rest is reserved.
+    measured_bytes: AtomicU64,
+    /// How much more than `other_bytes` everything else may take, because reservations need not be resident yet.
+    hidden_bytes: AtomicU64,
     /// What the process uses for everything else. That includes *garbage*: memory that requests have freed, and that the allocator has
     /// not returned to the system. Other threads cannot use it, because each has its own arena.
     other_bytes: AtomicU64,
@@ -138,6 +143,8 @@ impl Budget {
         self.resting_bytes.store(resting, Relaxed);
         // Requests also hold pages that they have not touched yet, and these make `other` too small.
         self.other_bytes.store(other.max(resting), Relaxed);
+        let other_max = used_bytes.saturating_sub(self.measured_bytes.load(Relaxed));
+        self.hidden_bytes.store(other_max.saturating_sub(other.max(resting)), Relaxed);
     }
 
     /// Returns whether the allocator may keep much memory that requests have freed.
@@ -173,6 +180,14 @@ impl Budget {
         self.held_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
     }
 
+    /// Notes that an account has allocated or freed memory.
+    pub(crate) fn change_measured(&self, from: u64, to: u64) {
+        self.measured_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
+        if from > to {
+            self.note_freed(from - to);
+        }
+    }
+
     /// Notes that memory was freed. It counts as garbage until the next measurement.
     pub fn note_freed(&self, bytes: u64) {
         if self.collector.try_lock().is_none_or(|collector| collector.is_some()) {
@@ -199,8 +214,14 @@ impl Budget {
     }
 
     fn fits(&self, own: u64, extra: u64, has_reserve: &mut bool) -> bool {
-        let (all, bytes_max) = (self.held_bytes().saturating_add(extra), self.bytes_beside(&self.other_bytes));
-        if all <= bytes_max / 4 * 3 || (all <= bytes_max && own <= BUDGET_BYTES_MIN) {
+        let (all, mut bytes_max) = (self.held_bytes().saturating_add(extra), self.bytes_beside(&self.other_bytes));
+        if own <= BUDGET_BYTES_MIN {
+            return all <= bytes_max;
+        }
+        if all.saturating_sub(own) > self.limit_bytes() / 32 {
+            bytes_max = (bytes_max / 7 * 8).saturating_sub(self.hidden_bytes.load(Relaxed)) / 4 * 3;
+        }
+        if all <= bytes_max / 4 * 3 {
             return true;
         }
         *has_reserve = *has_reserve || (all <= bytes_max && !self.is_reserve_taken.swap(true, Relaxed));

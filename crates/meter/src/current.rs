@@ -93,6 +93,12 @@ pub fn check_room_for_copy() -> Result<(), Refusal> {
     check_with(|held| held)
 }
 
+/// Like [`check_room_for_copy`], but every later check also leaves room for one more copy of what the request holds now. Its steps may
+/// therefore copy any part of it, if they poll between two copies.
+pub fn keep_room_for_copies() -> Result<(), Refusal> {
+    with_account(Account::keep_room_for_copies)
+}
+
 /// Like [`check_room_for`], for a step that comes later or on another thread. The bytes stay reserved until the request ends. The steps of
 /// a request add up, but only to `sum_max`, because few of them run at once.
 pub fn expect(bytes: u64, sum_max: u64) -> Result<(), Refusal> {

@@ -10,7 +10,7 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const MIB: u64 = 1 << 20;
 
-/// Returns a budget of 70 MiB.
+/// Returns a budget of 70 MiB, of which several large requests may use 60.
 fn budget() -> Arc<Budget> {
     let budget = Arc::new(Budget::new(100 * MIB));
     budget.record(20 * MIB);
@@ -72,15 +72,15 @@ fn a_request_that_cannot_fit_is_refused_for_good() {
 fn one_large_request_at_a_time_may_use_the_last_quarter() {
     let budget = budget();
     let [waiting, first, second, modest] = [(); 4].map(|()| started(&budget));
-    assert_eq!([waiting.reserve(45 * MIB), first.reserve(10 * MIB)], [Ok(()); 2]);
+    assert_eq!([waiting.reserve(40 * MIB), first.reserve(10 * MIB)], [Ok(()); 2]);
     assert_eq!(grow(&second).1, Refusal::Busy);
     drop(second);
-    assert_eq!([modest.reserve(4 * MIB), first.reserve(10 * MIB)], [Ok(()); 2]);
+    assert_eq!([modest.reserve(4 * MIB), first.reserve(5 * MIB)], [Ok(()); 2]);
     assert_eq!(first.reserve(2 * MIB), Err(Refusal::Busy));
     assert_eq!(waiting.run(check), Ok(()), "it has not grown");
     assert_eq!(started(&budget).reserve(200_000), Ok(()), "it is small");
     drop(first);
-    assert_eq!(started(&budget).reserve(20 * MIB), Ok(()));
+    assert_eq!(started(&budget).reserve(15 * MIB), Ok(()));
 }
 
 #[test]
@@ -118,6 +118,32 @@ fn untouched_pages_do_not_enlarge_the_budget() {
     assert_eq!(account.reserve(60 * MIB), Ok(()));
     budget.record(21 * MIB);
     assert!(account.reserve(11 * MIB).is_err());
+}
+
+#[test]
+fn a_reservation_does_not_hide_from_other_requests_that_the_rest_has_grown() {
+    let budget = budget();
+    let reserving = started(&budget);
+    assert_eq!(reserving.reserve(30 * MIB), Ok(()));
+    assert_eq!(started(&budget).reserve(20 * MIB), Ok(()));
+    budget.record(50 * MIB);
+    assert_eq!(started(&budget).reserve(20 * MIB), Err(Refusal::Busy));
+}
+
+#[test]
+fn a_request_that_makes_copies_always_has_room_for_the_next() {
+    let budget = budget();
+    for (mib, copy_count) in [(11, 5), (20, 2), (30, 0)] {
+        let copies = started(&budget).run(|| {
+            let (_request, mut copies, mut room) = (block(mib), Vec::new(), keep_room_for_copies());
+            while room.is_ok() {
+                copies.push(block(mib));
+                room = poll();
+            }
+            copies.len()
+        });
+        assert_eq!(copies, copy_count, "{mib}");
+    }
 }
 
 #[test]

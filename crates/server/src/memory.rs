@@ -159,7 +159,9 @@ async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
         // A measurement may fail for a while, as when too many files are open.
         used_bytes = used().unwrap_or(used_bytes);
         let is_trim_due = trimmed.is_none_or(|trimmed| trimmed.elapsed() >= TRIM_INTERVAL);
-        if is_trim_due && memory.is_lacking(used_bytes) {
+        // A request that ends may free its memory for seconds before its account notices, and other threads cannot use that.
+        let is_urgent = used_bytes > memory.short_bytes() && memory.budget().held_bytes() > memory.limit_bytes() / 16;
+        if is_urgent || (is_trim_due && memory.is_lacking(used_bytes)) {
             // Blocks for as long as it takes.
             let _ = task::spawn_blocking(memory::trim).await;
             trimmed = Some(Instant::now());

@@ -29,6 +29,7 @@ impl<'a, R: FanOutRead> Batch<'a, R> {
             }
         };
         let reads: Vec<Arc<R>> = reads.into_iter().map(restrict).collect::<Result<_, _>>()?;
+        quiver_meter::poll()?;
         let (trace, counts_others) = (&route.context.trace, route.tenant.is_some());
         let stage = |read: &R| Stage { what: R::WHAT, outline: read.outline(), counts_others, ..Stage::default() };
         let stages = reads.iter().map(|read| trace.begin_stage(|| stage(read))).collect();

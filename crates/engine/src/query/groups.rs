@@ -150,12 +150,13 @@ impl Engine {
             }
             take = take.saturating_mul(GROWTH);
         };
-        let own = level.core.filter.as_deref().cloned().unwrap_or_default();
+        let own = level.core.filter.clone();
+        let within = |groups: Filter| Some(Arc::new(own.as_deref().cloned().unwrap_or_default().merged(groups)));
         // Often there are no others, and all hits would have to be read to find that out.
         let mut is_last = false;
         while groups.len() < grouping.group_count && !is_last {
             let outside = outside_groups(&grouping.path, groups.iter().map(|(id, _)| id));
-            Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(outside)));
+            Arc::make_mut(&mut level.core).filter = within(outside);
             let found = self.keyed(route, &level, take, grouping, options).await?;
             is_last = found.count < take;
             let others = grouping.others(found.hits, &groups)?;
@@ -171,7 +172,7 @@ impl Engine {
                 return Ok(groups);
             }
             let inside = in_groups(&grouping.path, short.iter());
-            Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(inside)));
+            Arc::make_mut(&mut level.core).filter = within(inside);
             let found = self.keyed(route, &level, take, grouping, options).await?;
             grouping.fill(&mut groups, &short, &found.hits)?;
             if found.count < take {
