@@ -15,7 +15,7 @@ import pytest
 from deployment import WAIT_S, connect_nodes, eventually, kill, start, stop, wait_for_voters
 from qdrant_client import grpc as pb
 from rest_calls import Refused, call
-from test_memory_bounds import POINTS, count, status_mib
+from test_memory_bounds import POINTS, count, status_mib, takes_at_most
 
 LIMIT_MIB = 400
 OBJECTS = [{"a": 1}] * 1_000
@@ -348,10 +348,11 @@ def test_shards_upsert_many_small_points_in_turn(node):
 
 def test_shards_scan_large_payloads_in_turn(node):
     call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 48})
-    node.write("many", range(96))
+    node.write("many", range(64))
     call(node, "POST", "/collections/many/points/payload?wait=true", {"filter": {}, "payload": {"text": "lorem ipsum " * 400_000}})
-    call(node, "POST", "/collections/many/points/delete?wait=true", {"filter": {"must": {"key": "text", "match": {"text": "dolor"}}}})
-    assert call(node, "POST", "/collections/many/points/count", {})["count"] == 96
+    with takes_at_most(node, 80):
+        call(node, "POST", "/collections/many/points/delete?wait=true", {"filter": {"must": {"key": "text", "match": {"text": "dolor"}}}})
+    assert call(node, "POST", "/collections/many/points/count", {})["count"] == 64
 
 
 def test_a_follower_does_not_parse_the_payload_of_a_change(site):
@@ -366,9 +367,9 @@ def test_a_follower_does_not_parse_the_payload_of_a_change(site):
 
 
 def test_a_snapshot_with_points_that_are_too_large_for_the_memory(node):
-    node.write("c", range(1, 5))
+    node.write("c", [1, 2])
     for key in "abcd":
-        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [1, 2, 3], "payload": {key: random.randbytes(10_000_000).hex()}})
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [1, 2], "payload": {key: random.randbytes(10_000_000).hex()}})
     path = next(node.scratch.rglob(call(node, "POST", "/collections/c/snapshots")["name"]))
     with pytest.raises(Refused, match=TOO_LARGE):
         call(node, "PUT", "/collections/copy/snapshots/recover?wait=true", {"location": f"file://{path}"})
@@ -377,7 +378,8 @@ def test_a_snapshot_with_points_that_are_too_large_for_the_memory(node):
 @pytest.mark.parametrize("path", ["/scroll", "/query", "/search/matrix/pairs"])
 def test_a_read_whose_long_list_fits_twice_but_not_three_times(node, path):
     for length in range(1_500_000, 3_000_001, 500_000):
-        body = {"filter": {"must": {"key": "tag", "match": {"any": ["a"] * length}}}} if "matrix" in path else {"with_vector": ["words"] * length}
+        names = ["words"] * length
+        body = {"filter": {"must": {"key": "tag", "match": {"any": names}}}} if "matrix" in path else {"with_vector": names}
         try:
             eventually(lambda body=body: call(node, "POST", POINTS + path, body))
         except Refused as refusal:
