@@ -31,10 +31,13 @@ pub struct TextEdit<'a> {
     /// The path from the root of the payload.
     path: Vec<Segment>,
     action: Action<'a>,
+    /// The length of the text that the action writes.
+    text_bytes: usize,
 }
 
 enum Action<'a> {
-    Merge(&'a [u8]),
+    /// It has the new members and those to remove. Both are sorted.
+    Merge(Vec<Member<'a>>, Vec<Member<'a>>),
     Replace(&'a [u8]),
     /// The paths are sorted.
     Remove(Vec<Vec<Segment>>),
@@ -42,28 +45,23 @@ enum Action<'a> {
 
 impl<'a> TextEdit<'a> {
     /// Does what [`super::Payload::merge_at`] does, or [`super::Payload::merge`] without a path. `changes` is the text of a payload, as it is stored.
-    pub fn merge(path: Option<&Path>, changes: &'a [u8]) -> TextEdit<'a> {
-        TextEdit { path: path.map(segments).unwrap_or_default(), action: Action::Merge(changes) }
+    pub fn merge(path: Option<&Path>, changes: &'a [u8]) -> Result<TextEdit<'a>, EditError> {
+        let mut new: Vec<Member<'a>> = members(as_text(changes)?).collect::<Result<_, _>>()?;
+        let removed = new.extract_if(.., |(_, value)| *value == "null").collect();
+        let path = path.map(segments).unwrap_or_default();
+        Ok(TextEdit { path, action: Action::Merge(new, removed), text_bytes: changes.len() })
     }
 
     /// Does what [`super::Payload::replace_at`] does.
     pub fn replace(path: &Path, value: &'a [u8]) -> TextEdit<'a> {
-        TextEdit { path: segments(path), action: Action::Replace(value) }
+        TextEdit { path: segments(path), action: Action::Replace(value), text_bytes: value.len() }
     }
 
     /// Does what [`super::Payload::remove_at`] does.
     pub fn remove(paths: &[Path]) -> TextEdit<'a> {
         let mut paths: Vec<Vec<Segment>> = paths.iter().map(segments).collect();
         paths.sort_unstable();
-        TextEdit { path: Vec::new(), action: Action::Remove(paths) }
-    }
-
-    /// Returns the length of the text that the action writes.
-    fn text_bytes(&self) -> usize {
-        match self.action {
-            Action::Merge(text) | Action::Replace(text) => text.len(),
-            Action::Remove(_) => 0,
-        }
+        TextEdit { path: Vec::new(), action: Action::Remove(paths), text_bytes: 0 }
     }
 
     /// Returns the changed text. Beyond [`PAYLOAD_BYTES_MAX`], a payload may still grow by the size of the change itself, up to
@@ -71,7 +69,7 @@ impl<'a> TextEdit<'a> {
     pub fn apply(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
         // A step of the path may create an object, and each byte of its key may be an escape of six.
         let created = |step: &Segment| if let Segment::Key(key) = step { 6 * key.len() + 6 } else { 2 };
-        let own_bytes = self.text_bytes() + self.path.iter().map(created).sum::<usize>();
+        let own_bytes = self.text_bytes + self.path.iter().map(created).sum::<usize>();
         self.apply_within(json, (json.len() + own_bytes).clamp(PAYLOAD_BYTES_MAX, GROWN_BYTES_MAX).max(json.len()))
     }
 
@@ -81,7 +79,7 @@ impl<'a> TextEdit<'a> {
     }
 
     fn apply_within(&self, json: &[u8], bytes_max: usize) -> Result<Vec<u8>, EditError> {
-        let text = Vec::with_capacity(json.len() + self.text_bytes());
+        let text = Vec::with_capacity(json.len() + self.text_bytes);
         let mut output = Output { text, bytes_max };
         output.change(as_text(json)?.trim_start(), &self.path, &self.action)?;
         Ok(output.text)
@@ -116,17 +114,14 @@ impl Output {
     fn change(&mut self, value: &str, path: &[Segment], action: &Action<'_>) -> Written {
         match path.split_first() {
             None => self.act(value, action),
-            Some((Segment::Key(wanted), rest)) => {
-                let added = std::iter::once(Ok((wanted.into(), "null")));
-                self.object(
-                    merged(value, added, |stored, added| stored.or(Some(added))),
-                    |_| true,
-                    |output, key, value| match key == wanted {
-                        true => output.change(value, rest, action),
-                        false => output.push(value),
-                    },
-                )
-            }
+            Some((Segment::Key(wanted), rest)) => self.object(
+                merged(value, std::iter::once((wanted.as_str(), "null")), |stored, _| stored),
+                |_| true,
+                |output, key, value| match key == wanted {
+                    true => output.change(value, rest, action),
+                    false => output.push(value),
+                },
+            ),
             Some((segment, rest)) => self.array(value, |output, index, value| {
                 match [Segment::Each, Segment::Index(index)].contains(segment) {
                     true => output.change(value, rest, action),
@@ -138,9 +133,9 @@ impl Output {
 
     fn act(&mut self, value: &str, action: &Action<'_>) -> Written {
         match action {
-            Action::Merge(changes) => self.object(
-                merged(value, members(as_text(changes)?), |_, new| (new != "null").then_some(new)),
-                |_| true,
+            Action::Merge(new, removed) => self.object(
+                merged(value, new.iter().map(|(key, value)| (&**key, *value)), |_, new| new),
+                |key| removed.binary_search_by_key(&key, |(removed, _)| removed).is_err(),
                 |output, _, value| output.push(value),
             ),
             Action::Replace(text) => self.push(text),
@@ -214,27 +209,24 @@ fn members(value: &str) -> impl Iterator<Item = serde_json::Result<Member<'_>>> 
     std::iter::from_fn(move || take_member(&mut rest).transpose())
 }
 
-/// Iterates over the members of an object and the sorted members `added`, in the order of their keys. For each added key, `choose` gets
-/// the stored value and the added one, and returns the value of the member unless that is left out.
+/// Iterates over the members of an object and the sorted members `added`, in the order of their keys. If both have a key, `choose` gets
+/// the stored value and the added one.
 fn merged<'a>(
     value: &'a str,
-    added: impl Iterator<Item = serde_json::Result<Member<'a>>>,
-    choose: impl Fn(Option<&'a str>, &'a str) -> Option<&'a str>,
+    added: impl Iterator<Item = (&'a str, &'a str)>,
+    choose: impl Fn(&'a str, &'a str) -> &'a str,
 ) -> impl Iterator<Item = serde_json::Result<Member<'a>>> {
     let (mut stored, mut added) = (members(value).peekable(), added.peekable());
     std::iter::from_fn(move || {
-        loop {
-            match (stored.peek(), added.peek()) {
-                (Some(Ok((own, _))), Some(Ok((new, _)))) if own < new => return stored.next(),
-                (Some(Err(_)), _) | (_, None) => return stored.next(),
-                (_, Some(Err(_))) => return added.next(),
-                _ => {}
-            }
-            let (key, new) = added.next()?.ok()?;
-            let own = stored.next_if(|own| own.as_ref().is_ok_and(|(own, _)| *own == key)).and_then(Result::ok);
-            if let Some(value) = choose(own.map(|(_, value)| value), new) {
-                return Some(Ok((key, value)));
-            }
+        let next = match stored.peek() {
+            Some(Ok((key, _))) => Some(&**key),
+            Some(Err(_)) => return stored.next(),
+            None => None,
+        };
+        match added.next_if(|(key, _)| next.is_none_or(|next| *key <= next)) {
+            Some((key, new)) if Some(key) != next => Some(Ok((key.into(), new))),
+            Some((_, new)) => Some(stored.next()?.map(|(key, own)| (key, choose(own, new)))),
+            None => stored.next(),
         }
     })
 }
@@ -299,11 +291,20 @@ mod tests {
                 change(&mut expected);
                 assert_eq!(String::from_utf8(edit.apply(&old.to_json()).unwrap()), String::from_utf8(expected.to_json()));
             };
-            check(TextEdit::merge(None, &new.to_json()), &|payload| payload.merge(&new));
-            check(TextEdit::merge(Some(&path), &new.to_json()), &|payload| payload.merge_at(&path, &new));
+            check(TextEdit::merge(None, &new.to_json()).unwrap(), &|payload| payload.merge(&new));
+            check(TextEdit::merge(Some(&path), &new.to_json()).unwrap(), &|payload| payload.merge_at(&path, &new));
             check(TextEdit::replace(&path, &new.to_json()), &|payload| payload.replace_at(&path, &new));
             check(TextEdit::remove(&removed), &|payload| payload.remove_at(&removed));
         }
+    }
+
+    /// It would take an hour to read the change again for each element.
+    #[test]
+    fn removed_keys_cost_nothing_for_the_elements_that_lack_them() {
+        let change = format!(r#"{{"{}":null,"a":null}}"#, "K".repeat(10 << 20));
+        let list = |element: &str| format!(r#"{{"list":[{}]}}"#, vec![element; 300_000].join(",")).into_bytes();
+        let edit = TextEdit::merge(Some(&"list[]".parse().unwrap()), change.as_bytes()).unwrap();
+        assert!(edit.apply(&list(r#"{"a":1}"#)).unwrap() == list("{}"));
     }
 
     #[test]
@@ -314,10 +315,10 @@ mod tests {
             changed => !changed.unwrap().is_empty(),
         };
         let long = payload(json!({"a": "x".repeat(1 << 20)})).to_json();
-        let in_each = TextEdit::merge(Some(&"list[]".parse().unwrap()), &long);
+        let in_each = TextEdit::merge(Some(&"list[]".parse().unwrap()), &long).unwrap();
         assert_eq!([31, 32].map(|len| fits(&in_each, json!({"list": vec![0; len]}))), [true, false]);
 
-        let set = |path: &str| TextEdit::merge(Some(&path.parse().unwrap()), br#"{"a":1}"#);
+        let set = |path: &str| TextEdit::merge(Some(&path.parse().unwrap()), br#"{"a":1}"#).unwrap();
         let large = || json!({"list": vec![0; 100], "text": "x".repeat(PAYLOAD_BYTES_MAX)});
         assert_eq!(["new.key", "list[]"].map(|path| fits(&set(path), large())), [true, false]);
     }

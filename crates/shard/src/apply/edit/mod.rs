@@ -291,7 +291,9 @@ impl<'a> Edit<'a> {
             }
             PointOp::DeleteVectors { select, names } => self.delete_vectors(&select, &names, version),
             PointOp::SetPayload { select, key, .. } => {
-                self.edit_payloads(&select, version, &TextEdit::merge(key.as_ref(), &payload.0))
+                let edit = TextEdit::merge(key.as_ref(), &payload.0);
+                let edit = edit.map_err(|error| self.applier.damaged_entry(version, &error.to_string()))?;
+                self.edit_payloads(&select, version, &edit)
             }
             PointOp::OverwritePayload { select, key: None, .. } | PointOp::ClearPayload { select } => {
                 self.replace_payloads(&select, version, payload)

@@ -30,7 +30,7 @@ impl<'a> Edit<'a> {
         let Some(at) = self.guard.written_at() else { return Ok(payload) };
         let mut time = Payload::default();
         note_written_at(&mut time, at);
-        let timed = TextEdit::merge(None, &time.to_json()).apply_unlimited(&payload.0);
+        let timed = TextEdit::merge(None, &time.to_json()).and_then(|edit| edit.apply_unlimited(&payload.0));
         Ok(LazyPayload(timed.map_err(|error| self.applier.damaged_entry(version, &error.to_string()))?.into()))
     }
 
