@@ -227,7 +227,9 @@ impl Snapshots {
             let sent = async {
                 // The log and the store are going to copy it.
                 let memory = self.control.memory().request();
-                memory.add_body(command.len())?;
+                if command.len() > SHARED_BLOCK_BYTES_MAX {
+                    memory.add_body(command.len())?;
+                }
                 if let Some(running) = shard_route.local() {
                     self.control.wait_for_index(running, None).await?;
                 }
