@@ -386,6 +386,20 @@ def test_a_read_whose_long_list_fits_twice_but_not_three_times(node, path):
             assert re.search(TOO_LARGE, str(refusal))
 
 
+def test_a_start_makes_room_for_scattered_vectors_without_codes(node):
+    names, point_count = [f"v{n}" for n in range(20)], 140_000
+    vectors = dict.fromkeys(names, {"size": 128, "distance": "Manhattan"})
+    call(node, "PUT", "/collections/wide", {"vectors": vectors, "hnsw_config": {"m": 2, "ef_construct": 4}})
+    for first in range(0, point_count, 5_000):
+        points = [{"id": n, "vector": {names[n % 20]: [n] + [0] * 127}} for n in range(first, first + 5_000)]
+        eventually(lambda points=points: call(node, "PUT", "/collections/wide/points?wait=true", {"points": points}))
+    stop(node)
+    start(node)
+    for n, name in enumerate(names):
+        body = {"query": [n] + [0] * 127, "using": name, "limit": 1, "params": {"exact": True}}
+        assert eventually(lambda body=body: call(node, "POST", "/collections/wide/points/query", body))["points"][0]["id"] == n
+
+
 def test_shards_multiply_payloads_in_turn(node):
     call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 8})
     node.write("many", range(24), payload={"words": [{}] * 200})

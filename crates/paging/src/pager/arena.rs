@@ -304,10 +304,10 @@ impl<T: Cell> Arena<T> {
         unsafe { self.write_expected(row, cells) };
     }
 
-    /// Makes room for the rows below `end`, which will be written in any order. See [`Segments::expect`].
-    pub fn expect(&self, end: usize) {
+    /// Makes room for `count` rows below `end`, which will be written in any order. See [`Segments::expect`].
+    pub fn expect(&self, end: usize, count: usize) {
         self.reserve(end.saturating_sub(1) as u32);
-        self.segments.expect(end * self.stride_bytes);
+        self.segments.expect_pages(end * self.stride_bytes, count * (self.stride_bytes + segment::page_bytes()));
     }
 
     /// Takes the rows below `end` from `position` of a file that never changes. They are [expected](Arena::expect), and most are borrowed
@@ -317,7 +317,7 @@ impl<T: Cell> Arena<T> {
     /// No other thread uses the rows yet.
     pub unsafe fn fill_from(&self, end: usize, file: &File, position: u64) -> io::Result<()> {
         self.promise(end);
-        self.expect(end);
+        self.expect(end, end);
         // SAFETY: as the caller says.
         unsafe { self.segments.fill_from(end * self.stride_bytes, file, position) }
     }
@@ -541,6 +541,18 @@ mod tests {
         promised.promise(ROWS as usize);
         write(&promised, ROWS - 1);
         assert_eq!([is_huge(&in_order), is_huge(&promised)], [has_huge_pages; 2]);
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore = "it maps memory")]
+    fn expected_rows_that_are_scattered_count_a_page_each() {
+        let outstanding = |count| {
+            let arena = Arena::<AtomicU32>::new(128);
+            arena.expect(200_000, count);
+            arena.segments().outstanding_bytes()
+        };
+        let [one, many] = [1, 10_000].map(outstanding);
+        assert!(one < 1 << 20 && (10_000 * 4_096..=200_000 * 512).contains(&many), "{one} {many}");
     }
 
     #[test]

@@ -94,6 +94,8 @@ pub struct Segments {
     used: AtomicUsize,
     /// The rows below this offset are being written in any order. It is 0 at all other times.
     expected: AtomicUsize,
+    /// The most memory that these rows can take.
+    expected_bytes_max: AtomicUsize,
     /// The rows below this offset count as written, because most of them are about to be.
     promised: AtomicUsize,
     /// One more than the number of writes since the arena became sparse. It is 0 if the arena is dense.
@@ -248,10 +250,15 @@ impl Segments {
     }
 
     /// Announces that the rows below the offset `end` will be written in any order, by threads that cannot make room. Their memory counts
-    /// as taken until this is called with 0, and rows that do not fit are moved to files now, while there is nothing to copy. The few rows of a
-    /// sparse arena are not counted.
+    /// as taken until this is called with 0, and rows that do not fit are moved to files now, while there is nothing to copy.
     pub fn expect(&self, end: usize) {
-        self.expected.store(if self.is_sparse() { 0 } else { end }, Ordering::Release);
+        self.expect_pages(end, end);
+    }
+
+    /// Like [`Segments::expect`], if the rows touch only `bytes_max` of small pages. That does not help an arena with huge pages.
+    pub(super) fn expect_pages(&self, end: usize, bytes_max: usize) {
+        self.expected_bytes_max.store(if self.is_sparse() { bytes_max.min(end) } else { end }, Ordering::Relaxed);
+        self.expected.store(end, Ordering::Release);
         if let Some(spill) = self.movable.as_ref().and_then(|movable| movable.files.spill.as_ref())
             && end >= HUGE_BYTES
         {
@@ -287,10 +294,12 @@ impl Segments {
     /// Returns the memory that the expected rows have yet to take.
     pub(super) fn outstanding_bytes(&self) -> u64 {
         let expected = self.expected.load(Ordering::Acquire);
+        let share = (self.expected_bytes_max.load(Ordering::Relaxed) as f64 / expected as f64).min(1.0);
         let of = |(offset, segment): &(usize, Arc<Segment>)| {
             // Later rows may be in use too, and do not count.
             let bytes = expected.checked_sub(*offset).filter(|bytes| *bytes > 0)?.min(segment.bytes());
-            Some(bytes.saturating_sub(segment.file_bytes() + segment.memory_bytes(bytes)) as u64)
+            let touched = (bytes.saturating_sub(segment.file_bytes()) as f64 * share) as usize;
+            Some(touched.saturating_sub(segment.memory_bytes(bytes)) as u64)
         };
         self.list.read().iter().filter_map(of).sum()
     }

@@ -135,13 +135,15 @@ impl DenseRows {
         }
     }
 
-    /// Announces that the rows below `end` will be loaded in any order.
-    pub(super) fn expect_rows(&self, end: usize) {
+    /// Makes room for the rows of these slots, which will be loaded in any order. There is at least one.
+    pub(super) fn expect_rows(&self, slots: &Bitmap) {
+        self.promise(slots);
+        let (end, count) = (slots.end(), slots.count());
         self.codes().iter().flat_map(|codes| codes.arenas()).for_each(|arena| arena.reserve(end as u32 - 1));
         self.link_codes.iter().for_each(|links| links.forget(Slot(end as u32 - 1)));
         match &self.vectors {
-            Vectors::Numbers(vectors) if !self.has_codes() => vectors.expect(end),
-            Vectors::Halves(vectors) if !self.has_codes() => vectors.expect(end),
+            Vectors::Numbers(vectors) if !self.has_codes() => vectors.expect(end, count),
+            Vectors::Halves(vectors) if !self.has_codes() => vectors.expect(end, count),
             _ => {}
         }
     }

@@ -65,8 +65,7 @@ impl DenseRows {
         let (Some(cache), end @ 1..) = (&self.cache, slots.end()) else { return };
         let mut unchecked = Bitmap::new(end);
         slots.iter().filter(|slot| self.checksum(*slot) == 0).for_each(|slot| _ = unchecked.set(slot));
-        self.promise(slots);
-        self.expect_rows(end);
+        self.expect_rows(slots);
         cache.defer(slots, &unchecked);
     }
 
