@@ -400,6 +400,32 @@ def test_a_start_makes_room_for_scattered_vectors_without_codes(node):
         assert eventually(lambda body=body: call(node, "POST", "/collections/wide/points/query", body))["points"][0]["id"] == n
 
 
+BLUE = {"must": {"key": "text", "match": {"text": "blue"}}}
+LARGE_POINT = {"id": 1, "vector": [1, 1], "payload": {"items": OBJECTS * 300}}
+LONG_LISTS = [{"key": "text", "match": {"any": ["a"] * 1_000}}] * 3_600
+WRITES_THAT_FIT_ONCE = {
+    "text filter": ("POST", "/payload", {"filter": BLUE, "payload": LARGE_POINT["payload"]}),
+    "text update_filter": ("PUT", "", {"points": [LARGE_POINT], "update_filter": BLUE}),
+    "long filter with IDs": ("POST", "/delete", {"filter": {"must": [{"has_id": [1]}, *LONG_LISTS]}}),
+    "long update_filter": ("PUT", "", {"points": [{"id": 1, "vector": [1, 1]}], "update_filter": {"must": LONG_LISTS}}),
+}
+
+
+@pytest.mark.parametrize("name", WRITES_THAT_FIT_ONCE)
+def test_planning_does_not_copy_a_write(node, name):
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": "text"})
+    method, path, body = WRITES_THAT_FIT_ONCE[name]
+    call(node, method, f"{POINTS}{path}?wait=true", body)
+
+
+def test_a_write_that_has_to_be_copied_for_shard_keys_of_different_sizes(node):
+    call(node, "PUT", "/collections/keyed", {"vectors": {"size": 2, "distance": "Dot"}, "sharding_method": "custom"})
+    for key in (1, 2):
+        call(node, "PUT", "/collections/keyed/shards", {"shard_key": key, "shards_number": key})
+    with pytest.raises(Refused, match=TOO_LARGE):
+        eventually(lambda: call(node, "PUT", "/collections/keyed/points", {"points": [LARGE_POINT], "shard_key": [1, 2]}))
+
+
 def test_shards_multiply_payloads_in_turn(node):
     call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 8})
     node.write("many", range(24), payload={"words": [{}] * 200})

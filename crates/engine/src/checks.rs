@@ -24,7 +24,7 @@ use quiver_model::{
     Vector, VectorParams,
 };
 use quiver_payload::filter::{has_text_conditions, needs_vectors, payload_keys, text_word_count, word_count};
-use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_command, encode_command_with_texts};
+use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_translated, translate_op_for_log};
 
 use crate::Error;
 use crate::error_conversions::from_write;
@@ -140,27 +140,30 @@ pub struct WritePlan {
 
 impl WritePlan {
     /// Checks `op` against the collection's vectors and splits it over `shard_count` shards.
-    pub fn new(config: &CollectionConfig, shard_count: usize, op: PointOp) -> Result<WritePlan, Error> {
+    pub fn new(config: &CollectionConfig, shard_count: usize, mut op: PointOp) -> Result<WritePlan, Error> {
         let texts = text_indexes_for(config, op.filter());
         check_room_for_logged_words(op.filter(), &texts)?;
+        if !texts.is_empty() {
+            translate_op_for_log(&mut op, &texts);
+        }
         let mut plan = WritePlan { tests_vectors: op.filter().is_some_and(needs_vectors), ..WritePlan::default() };
         match op {
-            PointOp::Upsert { mut points, mode, update_filter } => {
+            PointOp::Upsert { mut points, mode, mut update_filter } => {
                 check_each(config, points.iter_mut().map(|point| (point.id.clone(), &mut point.vectors)))?;
                 for (shard, points) in by_shard(last_wins(points), shard_count, |point| &point.id) {
                     quiver_meter::poll().map_err(from_write)?;
                     let commands = plan.commands.entry(shard).or_default();
-                    push_upserts(commands, &texts, Upsert { points, mode, update_filter: update_filter.clone() });
+                    push_upserts(commands, &texts, (points, mode), &mut update_filter);
                 }
             }
-            PointOp::UpdateVectors { mut points, update_filter } => {
+            PointOp::UpdateVectors { mut points, mut update_filter } => {
                 check_each(config, points.iter_mut().map(|point| (point.id.clone(), &mut point.vectors)))?;
                 let points = merged(points);
                 plan.must_exist = points.iter().map(|point| point.id.clone()).collect();
                 for (shard, points) in by_shard(points, shard_count, |point| &point.id) {
                     quiver_meter::poll().map_err(from_write)?;
                     let commands = plan.commands.entry(shard).or_default();
-                    push_updates(commands, &texts, points, update_filter.as_ref());
+                    push_updates(commands, &texts, points, &mut update_filter);
                 }
             }
             PointOp::DeleteVectors { select, names } => {
@@ -185,13 +188,13 @@ impl WritePlan {
         else {
             return Ok(());
         };
-        // Each shard gets a copy of all the rest.
-        let mut encoded = |part: PointSelector| {
-            if let Some(select) = op.selector_mut() {
-                *select = part;
-            }
+        // Each shard gets a copy of all the rest. The selector is only lent to the operation, because its filter may be large.
+        let mut encoded = |part: &mut PointSelector| {
             quiver_meter::poll().map_err(from_write)?;
-            Ok::<_, Error>(Bytes::from(encode_command_with_texts(&op, texts)))
+            op.selector_mut().into_iter().for_each(|select| std::mem::swap(select, part));
+            let command = encode_translated(&op, texts);
+            op.selector_mut().into_iter().for_each(|select| std::mem::swap(select, part));
+            Ok::<_, Error>(Bytes::from(command))
         };
         match select {
             PointSelector::Ids(ids) => {
@@ -201,7 +204,7 @@ impl WritePlan {
                 drop(seen);
                 for (shard, ids) in by_shard(ids.iter().cloned(), shard_count, |id| id) {
                     for ids in ids.chunks(ENTRY_IDS_MAX) {
-                        self.commands.entry(shard).or_default().push(encoded(PointSelector::Ids(ids.to_vec()))?);
+                        self.commands.entry(shard).or_default().push(encoded(&mut PointSelector::Ids(ids.to_vec()))?);
                     }
                 }
                 if must_exist {
@@ -211,15 +214,20 @@ impl WritePlan {
             PointSelector::Filter(mut filter) => {
                 let listed = filter.must.iter().position(|condition| matches!(condition, Condition::HasId(_)));
                 let Some(Condition::HasId(ids)) = listed.map(|place| filter.must.remove(place)) else {
-                    let command = encoded(PointSelector::Filter(filter))?;
+                    let command = encoded(&mut PointSelector::Filter(filter))?;
                     self.commands = (0..shard_count).map(|shard| (shard, vec![command.clone()])).collect();
                     return Ok(());
                 };
+                filter.must.push(Condition::HasId(Default::default()));
+                let mut part = PointSelector::Filter(filter);
                 for (shard, ids) in by_shard(ids, shard_count, |id| id) {
                     for ids in ids.chunks(ENTRY_IDS_MAX) {
-                        let mut part = filter.clone();
-                        part.must.push(Condition::HasId(ids.iter().cloned().collect()));
-                        self.commands.entry(shard).or_default().push(encoded(PointSelector::Filter(part))?);
+                        if let PointSelector::Filter(filter) = &mut part
+                            && let Some(listed) = filter.must.last_mut()
+                        {
+                            *listed = Condition::HasId(ids.iter().cloned().collect());
+                        }
+                        self.commands.entry(shard).or_default().push(encoded(&mut part)?);
                     }
                 }
             }
@@ -367,25 +375,22 @@ pub fn by_shard<T>(
     shards
 }
 
-struct Upsert {
-    points: Vec<Point>,
-    mode: UpsertMode,
-    update_filter: Option<Filter>,
-}
-
 /// Encodes an upsert, in several entries if one would be too large or have too many points. Their order does not matter: no id
-/// occurs twice.
-fn push_upserts(commands: &mut Vec<Bytes>, texts: &TextIndexes, upsert: Upsert) {
-    let Upsert { points, mode, update_filter } = upsert;
-    let op = PointOp::Upsert { points, mode, update_filter };
-    let command = encode_command_with_texts(&op, texts);
-    let PointOp::Upsert { points, mode, update_filter } = op else { return };
-    match pieces(command.len(), points.len(), update_filter.as_ref()) {
+/// occurs twice. The filter is only lent to each of them.
+fn push_upserts(
+    commands: &mut Vec<Bytes>,
+    texts: &TextIndexes,
+    (points, mode): (Vec<Point>, UpsertMode),
+    filter: &mut Option<Filter>,
+) {
+    let op = PointOp::Upsert { points, mode, update_filter: filter.take() };
+    let command = encode_translated(&op, texts);
+    let PointOp::Upsert { points, update_filter, .. } = op else { return };
+    *filter = update_filter;
+    match pieces(command.len(), points.len(), filter.as_ref()) {
         1 => commands.push(Bytes::from(command)),
         count => {
-            for points in split(points, count) {
-                push_upserts(commands, texts, Upsert { points, mode, update_filter: update_filter.clone() });
-            }
+            split(points, count).into_iter().for_each(|points| push_upserts(commands, texts, (points, mode), filter))
         }
     }
 }
@@ -395,28 +400,23 @@ fn push_updates(
     commands: &mut Vec<Bytes>,
     texts: &TextIndexes,
     points: Vec<PointVectors>,
-    update_filter: Option<&Filter>,
+    filter: &mut Option<Filter>,
 ) {
-    let op = PointOp::UpdateVectors { points, update_filter: update_filter.cloned() };
-    let command = encode_command_with_texts(&op, texts);
-    let PointOp::UpdateVectors { points, .. } = op else { return };
-    match pieces(command.len(), points.len(), update_filter) {
+    let op = PointOp::UpdateVectors { points, update_filter: filter.take() };
+    let command = encode_translated(&op, texts);
+    let PointOp::UpdateVectors { points, update_filter } = op else { return };
+    *filter = update_filter;
+    match pieces(command.len(), points.len(), filter.as_ref()) {
         1 => commands.push(Bytes::from(command)),
-        count => {
-            for points in split(points, count) {
-                push_updates(commands, texts, points, update_filter);
-            }
-        }
+        count => split(points, count).into_iter().for_each(|points| push_updates(commands, texts, points, filter)),
     }
 }
 
 /// The number of entries into which one of this size and number of points is split. Each of them gets the filter.
 fn pieces(size_bytes: usize, point_count: usize, filter: Option<&Filter>) -> usize {
     // Many copies of a large filter would take far more memory than the request.
-    let is_repeatable = |filter: &Filter| {
-        let alone = PointOp::Delete { select: PointSelector::Filter(filter.clone()) };
-        encode_command(&alone).len() <= ENTRY_BYTES_MAX / 2
-    };
+    let is_repeatable =
+        |filter: &Filter| postcard::to_vec(filter).is_ok_and(|bytes| bytes.len() <= ENTRY_BYTES_MAX / 2);
     let count = size_bytes.div_ceil(ENTRY_BYTES_MAX).max(point_count.div_ceil(ENTRY_POINTS_MAX));
     match count > 1 && filter.is_none_or(is_repeatable) {
         true => count.min(point_count).max(1),

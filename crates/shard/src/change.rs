@@ -1,7 +1,10 @@
 //! A change of points as a shard applies it. Its payloads stay text, because applying an entry must not depend on having the memory to parse them.
 
+use std::borrow::Cow;
+
 use quiver_model::write::UpsertMode;
 use quiver_model::{Filter, NamedVectors, Payload, Point, PointId, PointOp};
+use serde::Serialize;
 
 use crate::StoredPoint;
 use crate::lazy_payload::LazyPayload;
@@ -9,6 +12,7 @@ use crate::point_decoding::{Error, take, take_points};
 
 /// These are the variant numbers of [`PointOp`].
 pub(crate) const UPSERT: u8 = 0;
+const UPDATE_VECTORS: u8 = 2;
 const SET_PAYLOAD: u8 = 4;
 const OVERWRITE_PAYLOAD: u8 = 5;
 
@@ -26,6 +30,7 @@ pub(crate) struct Upsert<'a> {
 }
 
 /// A [`Point`] whose payload borrows from the command.
+#[derive(Serialize)]
 pub(crate) struct LazyPoint<'a> {
     pub(crate) id: PointId,
     pub(crate) vectors: NamedVectors,
@@ -53,7 +58,44 @@ impl<'a> Change<'a> {
         })
     }
 
+    /// Appends to `prefix` the encoding of what [`PointOp::part`] returns.
+    pub(crate) fn encode_part(&self, is_meant: impl Fn(&PointId) -> bool, prefix: Vec<u8>) -> Option<Vec<u8>> {
+        match self {
+            Change::Upsert(Upsert { points, mode, update_filter }) => {
+                let points = Vec::from_iter(points.iter().filter(|point| is_meant(&point.id)));
+                (!points.is_empty()).then(|| append(prefix, &(UPSERT, &points, mode, update_filter)))
+            }
+            Change::Other(PointOp::UpdateVectors { points, update_filter }, _) => {
+                let points = Vec::from_iter(points.iter().filter(|point| is_meant(&point.id)));
+                (!points.is_empty()).then(|| append(prefix, &(UPDATE_VECTORS, &points, update_filter)))
+            }
+            Change::Other(op, text) => {
+                let part = if op.is_by_filter() { Cow::Borrowed(op) } else { Cow::Owned(op.clone().part(is_meant)?) };
+                Some(match &*part {
+                    PointOp::SetPayload { select, key, .. } => append(prefix, &(SET_PAYLOAD, select, text, key)),
+                    PointOp::OverwritePayload { select, key, .. } => {
+                        append(prefix, &(OVERWRITE_PAYLOAD, select, text, key))
+                    }
+                    other => append(prefix, other),
+                })
+            }
+        }
+    }
+
+    pub(crate) fn is_by_filter(&self) -> bool {
+        matches!(self, Change::Other(op, _) if op.is_by_filter())
+    }
+
+    /// Calls `change` with the vectors of each point that it brings.
+    pub(crate) fn change_vectors(&mut self, change: impl FnMut(&mut NamedVectors)) {
+        match self {
+            Change::Upsert(upsert) => upsert.points.iter_mut().map(|point| &mut point.vectors).for_each(change),
+            Change::Other(op, _) => op.vectors_mut().for_each(change),
+        }
+    }
+
     /// Parses its payloads.
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn into_op(self) -> Result<PointOp, String> {
         let parsed = |text: LazyPayload<'_>| Payload::from_json(&text.0).map_err(|error| error.to_string());
         match self {
@@ -81,6 +123,12 @@ impl<'a> Change<'a> {
             Change::Other(op, _) => op,
         }
     }
+}
+
+/// Appends the encoding of a value.
+pub(crate) fn append(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    // Writing to a growing vector cannot fail.
+    postcard::serialize_with_flavor(value, bytes).unwrap_or_default()
 }
 
 impl<'a> Upsert<'a> {

@@ -13,12 +13,12 @@ use quiver_model::payload::Path;
 use quiver_model::vector::Incarnation;
 use quiver_model::write::UpsertMode;
 use quiver_model::{Filter, NamedVectors, Point, PointId, PointOp, ShardId, VectorName};
-use quiver_payload::filter::{TextFields, for_log, has_text_conditions, lists_text_ids};
+use quiver_payload::filter::{TextFields, has_text_conditions, lists_text_ids, rewrite_for_log};
 use quiver_payload::index::FieldSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::StoredPoint;
-use crate::change::{Change, UPSERT};
+use crate::change::{Change, UPSERT, append};
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
 use crate::point_decoding::{describe, skip_points, take, take_points};
@@ -236,23 +236,34 @@ pub fn encode_command_with_texts(op: &PointOp, texts: &TextIndexes) -> Vec<u8> {
         return encode_command(op);
     }
     let mut op = op.clone();
+    translate_op_for_log(&mut op, texts);
+    append(vec![TEXTS_FORMAT], &(texts, op))
+}
+
+/// Like [`encode_command_with_texts`], but it does not copy the change, which [`translate_op_for_log`] has prepared.
+pub fn encode_translated(op: &PointOp, texts: &TextIndexes) -> Vec<u8> {
+    append(prefix_for(texts), op)
+}
+
+fn prefix_for(texts: &TextIndexes) -> Vec<u8> {
+    if texts.is_empty() { vec![COMMAND_FORMAT] } else { append(vec![TEXTS_FORMAT], texts) }
+}
+
+/// Does [`translate_for_log`] for the filter of a change.
+pub fn translate_op_for_log(op: &mut PointOp, texts: &TextIndexes) {
     if let PointOp::Upsert { update_filter: Some(filter), .. }
-    | PointOp::UpdateVectors { update_filter: Some(filter), .. } = &mut op
+    | PointOp::UpdateVectors { update_filter: Some(filter), .. } = op
     {
         translate_for_log(filter, texts);
     } else if let Some(quiver_model::PointSelector::Filter(filter)) = op.selector_mut() {
         translate_for_log(filter, texts);
     }
-    // As above: cannot fail.
-    postcard::serialize_with_flavor(&(texts, op), vec![TEXTS_FORMAT]).unwrap_or_default()
 }
 
 /// Rewrites the filter of a request, so that it selects the same points in a log entry with these text indexes.
 pub fn translate_for_log(filter: &mut Filter, texts: &TextIndexes) {
     let spec = |(path, params)| Arc::new(FieldSpec::new(path, FieldIndexKind::Text(params)));
-    if let Some(logged) = for_log(filter, &TextFields::new(texts.iter().cloned().map(spec))) {
-        *filter = logged;
-    }
+    rewrite_for_log(filter, &TextFields::new(texts.iter().cloned().map(spec)));
 }
 
 /// Encodes how many vectors of each name have been dropped.
@@ -283,22 +294,20 @@ pub fn rerouted(
 ) -> Result<Vec<(usize, Vec<u8>)>, String> {
     let (guard, command) = split_guard(command)?;
     let guard = guard.map(Guard::for_other_shards);
-    let Command::Points(change, mut ranges, texts) = decode(command)? else {
+    let Command::Points(mut change, mut ranges, texts) = decode(command)? else {
         return Err("not a change of points".to_owned());
     };
-    let mut op = change.into_op()?;
-    op.vectors_mut().for_each(|vectors| conversion.apply(vectors));
+    change.change_vectors(|vectors| conversion.apply(vectors));
     ranges.push(from);
+    let prefix = match change.is_by_filter() {
+        // It applies only to points that the old shard had.
+        true => append(vec![RESHARDING_FORMAT, WITHIN], &(&ranges, &texts)),
+        false => prefix_for(&texts),
+    };
     let overlapping = to.iter().enumerate().filter(|(_, range)| ranges.iter().all(|one| range.overlaps(one)));
     let part = |(index, range): (usize, &SlotRange)| {
-        let command = match op.is_by_filter() {
-            // Only applies to points that the old shard had.
-            true => encode_copy_command(&CopyCommand::Within(ranges.clone(), texts.clone(), op.clone())),
-            false => encode_command_with_texts(
-                &op.clone().part(|id| range.owns(id) && ranges.iter().all(|one| one.owns(id)))?,
-                &texts,
-            ),
-        };
+        let command =
+            change.encode_part(|id| range.owns(id) && ranges.iter().all(|one| one.owns(id)), prefix.clone())?;
         let Some(guard) = &guard else { return Some((index, command)) };
         // A tenant's change of one point selects it by a filter.
         let is_elsewhere = guard.only_if.as_ref().is_some_and(|only_if| !range.owns(&only_if.id));
@@ -410,10 +419,15 @@ mod tests {
         let overwrite = PointOp::OverwritePayload { select: select.clone(), payload, key: "b.c".parse().ok() };
         let (within, texts) =
             (vec![SlotRange { number: 1, count: 2 }], vec![("t".parse().unwrap(), TextParams::default())]);
-        for op in [op, set, overwrite, PointOp::ClearPayload { select }] {
+        let points = vec![PointVectors { id: PointId::Num(7), vectors: Default::default() }];
+        let update = PointOp::UpdateVectors { points, update_filter: Some(Filter::default()) };
+        for op in [op, update, set, overwrite, PointOp::ClearPayload { select }] {
             assert_eq!(parsed(&encode_command(&op)), (op.clone(), Vec::new(), Vec::new()));
             let command = encode_copy_command(&CopyCommand::Within(within.clone(), texts.clone(), op.clone()));
-            assert_eq!(parsed(&command), (op, within.clone(), texts.clone()));
+            assert_eq!(parsed(&command), (op.clone(), within.clone(), texts.clone()));
+            let Ok(Command::Points(change, ..)) = decode(&command) else { panic!() };
+            let parts = [true, false].map(|is_meant| change.encode_part(|_| is_meant, vec![COMMAND_FORMAT]));
+            assert_eq!(parts, [Some(encode_command(&op)), None]);
         }
         assert!(decode(&[9, 1]).is_err());
         assert!(decode(&[]).is_err());

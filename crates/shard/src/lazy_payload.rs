@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use quiver_model::Payload;
 use quiver_model::payload::{PAYLOAD_DEPTH_MAX, ResultPayload};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Number;
 
 /// The text of a valid payload, as it is stored. It may borrow from a command.
@@ -32,6 +32,12 @@ impl<'a> LazyPayload<'a> {
 impl From<&Payload> for LazyPayload<'_> {
     fn from(payload: &Payload) -> Self {
         LazyPayload(payload.to_json().into())
+    }
+}
+
+impl Serialize for LazyPayload<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
     }
 }
 

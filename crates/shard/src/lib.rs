@@ -44,8 +44,8 @@ pub use apply::{Entry, ShardSettings};
 pub use command::{
     ENTRY_POINTS_MAX, Outcome, PART_POINTS_MAX, TextIndexes, added_points, changed_points, command_has_text_ids,
     decode_plain_upsert, decode_plain_vectors, decode_stored_upsert, encode_command, encode_command_with_texts,
-    encode_copy_batch, encode_copy_command, encode_dropped, encode_stored_upsert, guarded, has_text_ids, is_copy,
-    is_fence, rerouted, translate_for_log, upserted_points,
+    encode_copy_batch, encode_copy_command, encode_dropped, encode_stored_upsert, encode_translated, guarded,
+    has_text_ids, is_copy, is_fence, rerouted, translate_for_log, translate_op_for_log, upserted_points,
 };
 pub use error::ReadError;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};

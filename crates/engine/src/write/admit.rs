@@ -79,6 +79,7 @@ impl Engine {
             }
             // Without this check, the read would wake all keys for a write that lacks its key.
             route.written_by(selector)?;
+            quiver_meter::check_room_for_copy().map_err(from_write)?;
             let should = changes.iter().copied().map(selected_by).collect();
             let shared = &Count { filter: Some(Filter { must: vec![tenant.shared()], should, ..Filter::default() }) };
             let count = |mut route: CollectionRoute| async move {

@@ -388,7 +388,10 @@ pub fn plan_write(
         Ok((shard_count, Arc::new(plan)))
     };
     let shard_counts: BTreeSet<usize> = targets.iter().map(|route| route.shards.len()).collect();
-    // The last one is `op` itself.
+    if shard_counts.len() > 1 {
+        quiver_meter::check_room_for_copy().map_err(from_write)?;
+    }
+    // The last one is `op` itself. Each of the others is freed before the next is made.
     let ops = std::iter::repeat_n(op, shard_counts.len());
     let plans: BTreeMap<usize, Arc<WritePlan>> =
         shard_counts.into_iter().zip(ops).map(plan).collect::<Result<_, Error>>()?;

@@ -15,7 +15,12 @@ use super::{Scope, TextFields};
 /// Returns a filter that selects in the log what `filter` selects in a request, or `None` if `filter` means the same in both.
 pub fn for_log(filter: &Filter, texts: &TextFields) -> Option<Filter> {
     let mut logged = filter.clone();
-    translate(&mut logged, &Scope { texts, parent: None }).then_some(logged)
+    rewrite_for_log(&mut logged, texts).then_some(logged)
+}
+
+/// Like [`for_log`], without a copy. It returns whether the filter has changed.
+pub fn rewrite_for_log(filter: &mut Filter, texts: &TextFields) -> bool {
+    translate(filter, &Scope { texts, parent: None })
 }
 
 /// Returns whether some condition had a different meaning in the log.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-pub use self::logged::for_log;
+pub use self::logged::{for_log, rewrite_for_log};
 pub use self::value::ValueTest;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
