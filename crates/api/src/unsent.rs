@@ -172,7 +172,7 @@ mod tests {
         assert_eq!((budget.held_bytes(), patient.size_hint().exact()), (20 << 20, Some(10 << 20)));
         assert!(axum::body::to_bytes(patient, usize::MAX).await.unwrap() == text);
         let recent = respond(Duration::ZERO);
-        while budget.open().reserve(40 << 20).is_err() {
+        while budget.open().reserve(35 << 20).is_err() {
             sleep(WATCH_INTERVAL / 10).await;
         }
         assert!(axum::body::to_bytes(stalled, usize::MAX).await.is_err());

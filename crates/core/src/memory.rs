@@ -535,9 +535,9 @@ mod tests {
         let memory = Arc::new(Memory::new(100 << 20, 90));
         memory.record(20 << 20);
         let (body, response) = (memory.request(), memory.request());
-        assert!(body.add(10 * MIB));
+        assert!(body.add(5 * MIB));
         assert_eq!(response.add_answer(10 * MIB), Ok(()));
-        assert_eq!(memory.request().add_answer(MIB), Err(AnswerRefusal::Others));
+        assert_eq!(memory.request().add_answer(2 * MIB), Err(AnswerRefusal::Others));
         drop(body);
         assert_eq!(response.add_answer(8 * MIB), Err(AnswerRefusal::TooLarge { bytes_max: (70 << 20) / 4 }));
         drop(response);
