@@ -112,7 +112,7 @@ impl<A: ShardRead> EncodedReads<A> {
 /// A response between nodes needs a few more bytes than its parts.
 const PARTS_BYTES_MAX: usize = quiver_peer::ANSWER_BYTES_MAX - 1_024;
 
-/// A smaller response is decoded without a check of the memory.
+/// A smaller message is decoded at once, without a check of the memory or another thread.
 const UNCHECKED_BYTES_MAX: usize = 256 << 10;
 
 /// Format version of what follows the parts of an answer.
@@ -295,7 +295,14 @@ impl Engine {
             (replica.shard(), Admission::EACH_TIME.in_lane(Lane::of_collection(replica.collection_id())));
         let unreadable =
             |error: DecodeError| Error::Unavailable { why: format!("unreadable request from another node: {error:?}") };
-        let reads = A::decode(body);
+        let reads = if body.len() <= UNCHECKED_BYTES_MAX {
+            A::decode(body)
+        } else {
+            // This may take seconds, and the current thread also serves Raft's messages and the pings of other nodes.
+            let body = body.to_vec();
+            let decoded = quiver_runtime::task::spawn_blocking(quiver_meter::carried(move || A::decode(&body))).await;
+            decoded.map_err(|error| Error::Unavailable { why: error.to_string() })?
+        };
         quiver_meter::check()?;
         let reads: Vec<Arc<A>> = reads.map_err(unreadable)?.into_iter().map(Arc::new).collect();
         let known = self.parts_of_gpu(&admission, &shard, &reads, Some(until)).await?;
