@@ -126,6 +126,8 @@ enum ReplicaFailure {
     TryAnother(String),
     /// So may another replica, or this one later.
     Later(Error),
+    /// This node has no memory for the response, so no other replica is asked. One that was asked before may hold that memory.
+    NoRoom(Error),
 }
 
 impl Engine {
@@ -248,6 +250,7 @@ impl Engine {
                     ) => {}
                 Some(Err(ReplicaFailure::TryAnother(why))) => last = unavailable(why),
                 Some(Err(ReplicaFailure::Later(error))) => last = error,
+                Some(Err(ReplicaFailure::NoRoom(error))) => (last, others) = (error, [].iter()),
                 None => {}
             }
             match others.next() {
@@ -395,8 +398,7 @@ async fn read_replica(
     });
     let answer = quiver_meter::uncharged(exchange).await;
     if let Some(Err(refusal)) = reservation.as_ref().and_then(|reservation| reservation.1.get()) {
-        // The response of another replica may hold the memory, and answer the read.
-        return Err(ReplicaFailure::Later((*refusal).into()));
+        return Err(ReplicaFailure::NoRoom((*refusal).into()));
     }
     let answer = answer.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
     quiver_meter::adopt(answer.capacity());
