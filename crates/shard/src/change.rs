@@ -12,9 +12,36 @@ use crate::point_decoding::{Error, take, take_points};
 
 /// These are the variant numbers of [`PointOp`].
 pub(crate) const UPSERT: u8 = 0;
+pub(crate) const DELETE: u8 = 1;
 const UPDATE_VECTORS: u8 = 2;
 const SET_PAYLOAD: u8 = 4;
 const OVERWRITE_PAYLOAD: u8 = 5;
+
+/// This is the variant number of [`quiver_model::PointSelector::Ids`].
+const BY_IDS: u8 = 0;
+
+/// What the first bytes of an encoded [`PointOp`] tell. The rest is not decoded, because a filter can take far more memory than its bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct Outline {
+    pub(crate) variant: u8,
+    /// This is the number of points that it names, or `usize::MAX` if a filter selects them.
+    pub(crate) point_count: usize,
+}
+
+impl Outline {
+    pub(crate) fn of(op: &[u8]) -> Option<Outline> {
+        let point_count = match *op {
+            [UPSERT | UPDATE_VECTORS, ref list @ ..] | [_, BY_IDS, ref list @ ..] => take(&mut { list }).ok()?,
+            _ => usize::MAX,
+        };
+        Some(Outline { variant: *op.first()?, point_count })
+    }
+
+    /// Returns whether the operation brings points, vectors or payloads.
+    pub(crate) fn brings_data(self) -> bool {
+        matches!(self.variant, UPSERT | UPDATE_VECTORS | SET_PAYLOAD | OVERWRITE_PAYLOAD)
+    }
+}
 
 /// A [`PointOp`] whose payloads borrow from the command.
 pub(crate) enum Change<'a> {
@@ -114,7 +141,7 @@ impl<'a> Change<'a> {
     }
 
     /// Returns the operation with empty payloads.
-    pub(crate) fn into_outline(self) -> PointOp {
+    pub(crate) fn without_payloads(self) -> PointOp {
         match self {
             Change::Upsert(Upsert { points, mode, update_filter }) => {
                 let point = |LazyPoint { id, vectors, .. }| Point { id, vectors, payload: Payload::default() };

@@ -18,10 +18,10 @@ use quiver_payload::index::FieldSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::StoredPoint;
-use crate::change::{Change, UPSERT, append};
+use crate::change::{Change, DELETE, Outline, UPSERT, append};
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
-use crate::point_decoding::{describe, skip_points, take, take_points};
+use crate::point_decoding::{self, describe, skip_points, take_points};
 use crate::resharding::{CopyBatch, CopyCommand, Refused};
 
 /// A change of points, in the newest format.
@@ -107,8 +107,7 @@ impl Outcome {
 
 /// A change of points under a guard.
 pub fn guarded(guard: &Guard, command: &[u8]) -> Vec<u8> {
-    // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-    let mut guarded = postcard::serialize_with_flavor(guard, vec![GUARDED_FORMAT]).unwrap_or_default();
+    let mut guarded = append(vec![GUARDED_FORMAT], guard);
     guarded.extend_from_slice(command);
     guarded
 }
@@ -125,36 +124,27 @@ fn unguarded(command: &[u8]) -> &[u8] {
 
 /// How many points a command may add, or make larger. 0: it deletes points, or is about a resharding.
 pub fn added_points(command: &[u8]) -> usize {
-    let command = unguarded(command);
-    if let Some(count) = upserted_points(command) {
-        return count;
-    }
-    match decode(command) {
-        Ok(Command::Points(change, ..)) => match change.into_outline() {
-            PointOp::Delete { .. } => 0,
-            op if op.is_by_filter() => usize::MAX,
-            op => op.named_count(),
+    match outline(command) {
+        Some(Outline { variant: DELETE, .. }) => 0,
+        Some(outline) => outline.point_count,
+        None => match decode(unguarded(command)) {
+            Ok(Command::CopyBatch(_, _, CopyBatch::Changes(points, _) | CopyBatch::Span { points, .. })) => {
+                points.len()
+            }
+            _ => 0,
         },
-        Ok(Command::CopyBatch(_, _, CopyBatch::Changes(points, _) | CopyBatch::Span { points, .. })) => points.len(),
-        _ => 0,
     }
 }
 
 /// Whether a command may add points, vectors or values of fields.
 pub(crate) fn may_add_data(command: &[u8]) -> bool {
-    if upserted_points(command).is_some() {
-        return true;
-    }
-    match decode(unguarded(command)) {
-        Ok(Command::Points(change, ..)) => !matches!(
-            change.into_outline(),
-            PointOp::Delete { .. }
-                | PointOp::DeleteVectors { .. }
-                | PointOp::DeletePayload { .. }
-                | PointOp::ClearPayload { .. }
-        ),
-        _ => added_points(command) > 0,
-    }
+    outline(command).map_or_else(|| added_points(command) > 0, Outline::brings_data)
+}
+
+/// Returns the outline of a change of points, and `None` for other commands.
+fn outline(command: &[u8]) -> Option<Outline> {
+    let (_, _, op) = split_change(unguarded(command)).ok()??;
+    Outline::of(op)
 }
 
 /// How many points an upsert brings. `None`: another command, or an upsert with full-text conditions.
@@ -180,14 +170,8 @@ pub(crate) fn expanding_bytes_and_vectors(command: &[u8]) -> (usize, usize) {
 /// The effects of more than [`PART_POINTS_MAX`] may be written in parts.
 pub fn changed_points(command: &[u8]) -> usize {
     match unguarded(command).split_first() {
-        // Not decoded, as it may be large. Upserts (0) and changes of vectors (2) begin with the number of their points, all others
-        // with their selector: ids (0) and how many, or a filter.
-        Some((&COMMAND_FORMAT, op)) => match postcard::take_from_bytes::<(u32, u32, usize)>(op) {
-            Ok(((0, ..), _)) => 0,
-            Ok(((2, count, _), _)) => count as usize,
-            Ok(((_, 0, count), _)) => count,
-            _ => usize::MAX,
-        },
+        Some((&COMMAND_FORMAT, [UPSERT, ..])) => 0,
+        Some((&COMMAND_FORMAT, op)) => Outline::of(op).map_or(usize::MAX, |outline| outline.point_count),
         Some((&(TEXTS_FORMAT | RESHARDING_FORMAT), _)) => usize::MAX,
         _ => 0,
     }
@@ -215,7 +199,7 @@ pub fn command_has_text_ids(command: &[u8]) -> bool {
     match plain_upsert(command, |id, _, _: &[u8]| id.as_text().is_some()) {
         Some(are_texts) => are_texts.contains(&true),
         None => match decode(command) {
-            Ok(Command::Points(change, ..)) => has_text_ids(&change.into_outline()),
+            Ok(Command::Points(change, ..)) => has_text_ids(&change.without_payloads()),
             _ => false,
         },
     }
@@ -223,8 +207,7 @@ pub fn command_has_text_ids(command: &[u8]) -> bool {
 
 /// Encodes a change of points without text indexes.
 pub fn encode_command(op: &PointOp) -> Vec<u8> {
-    // Writing to a growing vector cannot fail, and the types have no unserialisable state.
-    postcard::serialize_with_flavor(op, vec![COMMAND_FORMAT]).unwrap_or_default()
+    append(vec![COMMAND_FORMAT], op)
 }
 
 /// Encodes a change of points in a collection with these text indexes.
@@ -268,20 +251,17 @@ pub fn translate_for_log(filter: &mut Filter, texts: &TextIndexes) {
 
 /// Encodes how many vectors of each name have been dropped.
 pub fn encode_dropped(dropped: &BTreeMap<VectorName, Incarnation>) -> Vec<u8> {
-    // As above: cannot fail.
-    postcard::serialize_with_flavor(dropped, vec![DROPPED_FORMAT]).unwrap_or_default()
+    append(vec![DROPPED_FORMAT], dropped)
 }
 
 /// Encodes a resharding command.
 pub fn encode_copy_command(command: &CopyCommand) -> Vec<u8> {
-    // As above: cannot fail.
-    postcard::serialize_with_flavor(command, vec![RESHARDING_FORMAT]).unwrap_or_default()
+    append(vec![RESHARDING_FORMAT], command)
 }
 
 /// Encodes points that the copier with this token has read from `source`.
 pub fn encode_copy_batch(source: ShardId, token: u64, copy_batch: &CopyBatch) -> Vec<u8> {
-    // As above: cannot fail.
-    postcard::serialize_with_flavor(&(source, token, copy_batch), vec![COPY_BATCH_FORMAT]).unwrap_or_default()
+    append(vec![COPY_BATCH_FORMAT], &(source, token, copy_batch))
 }
 
 /// Converts a change of points that the fenced shard of the range `from` refused into commands for the shards that
@@ -316,20 +296,27 @@ pub fn rerouted(
     Ok(overlapping.filter_map(part).collect())
 }
 
+/// The ranges and text indexes of a change of points, and its encoded [`PointOp`].
+type ChangeParts<'a> = (Vec<SlotRange>, TextIndexes, &'a [u8]);
+
+/// Splits a command without a guard, if it is a change of points.
+fn split_change(command: &[u8]) -> Result<Option<ChangeParts<'_>>, point_decoding::Error> {
+    Ok(match command {
+        [COMMAND_FORMAT, op @ ..] => Some((Vec::new(), Vec::new(), op)),
+        [TEXTS_FORMAT, rest @ ..] => Some(postcard::take_from_bytes(rest).map(|(texts, op)| (Vec::new(), texts, op))?),
+        [RESHARDING_FORMAT, WITHIN, rest @ ..] => {
+            Some(postcard::take_from_bytes(rest).map(|((within, texts), op)| (within, texts, op))?)
+        }
+        _ => None,
+    })
+}
+
 /// Decodes a command without a guard. The error describes what is wrong with it.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Command<'_>, String> {
-    let points = |op, within, texts| Change::decode(op).map(|change| Command::Points(change, within, texts));
+    if let Some((within, texts, op)) = split_change(bytes).map_err(describe)? {
+        return Change::decode(op).map(|change| Command::Points(change, within, texts)).map_err(describe);
+    }
     match bytes.split_first() {
-        Some((&COMMAND_FORMAT, op)) => points(op, Vec::new(), Vec::new()).map_err(describe),
-        Some((&TEXTS_FORMAT, mut rest)) => {
-            take(&mut rest).and_then(|texts| points(rest, Vec::new(), texts)).map_err(describe)
-        }
-        Some((&RESHARDING_FORMAT, rest))
-            if let Ok((variant, mut rest)) = postcard::take_from_bytes::<u32>(rest)
-                && variant == u32::from(WITHIN) =>
-        {
-            take(&mut rest).and_then(|(within, texts)| points(rest, within, texts)).map_err(describe)
-        }
         Some((&DROPPED_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Dropped).map_err(describe),
         Some((&RESHARDING_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Resharding).map_err(describe),
         Some((&COPY_BATCH_FORMAT, rest)) => postcard::from_bytes(rest)
@@ -363,8 +350,7 @@ pub fn decode_stored_upsert(bytes: &[u8]) -> Option<Vec<StoredPoint>> {
 
 /// Encodes what [`encode_command`] encodes for a [`PointOp::Upsert`].
 pub fn encode_stored_upsert(points: &[StoredPoint], mode: UpsertMode, update_filter: Option<&Filter>) -> Vec<u8> {
-    // Writing to a growing vector cannot fail.
-    postcard::serialize_with_flavor(&(points, mode, update_filter), UPSERT_PREFIX.to_vec()).unwrap_or_default()
+    append(UPSERT_PREFIX.to_vec(), &(points, mode, update_filter))
 }
 
 /// Like [`decode_plain_upsert`], but the payloads are only validated, and no JSON values are built for them.
@@ -470,6 +456,28 @@ mod tests {
         let copied = CopyBatch::Changes(points(3).into_iter().map(Into::into).collect(), vec![PointId::Num(9)]);
         assert_eq!(added_points(&encode_copy_batch(ShardId(1), 1, &copied)), 3);
         assert_eq!(added_points(&encode_dropped(&BTreeMap::new())), 0);
+    }
+
+    #[test]
+    fn what_a_change_adds_is_known_without_its_filter() {
+        let (select, payload) = (PointSelector::Filter(Filter::default()), Payload::default());
+        let points = vec![PointVectors { id: PointId::Num(7), vectors: Default::default() }];
+        let texts: TextIndexes = vec![("t".parse().unwrap(), TextParams::default())];
+        for (op, expected) in [
+            (PointOp::Delete { select: select.clone() }, (0, false)),
+            (PointOp::UpdateVectors { points, update_filter: Some(Filter::default()) }, (1, true)),
+            (PointOp::DeleteVectors { select: select.clone(), names: Vec::new() }, (usize::MAX, false)),
+            (PointOp::SetPayload { select: select.clone(), payload: payload.clone(), key: None }, (usize::MAX, true)),
+            (PointOp::OverwritePayload { select: select.clone(), payload, key: None }, (usize::MAX, true)),
+            (PointOp::DeletePayload { select: select.clone(), keys: Vec::new() }, (usize::MAX, false)),
+            (PointOp::ClearPayload { select }, (usize::MAX, false)),
+        ] {
+            let within = encode_copy_command(&CopyCommand::Within(Vec::new(), texts.clone(), op.clone()));
+            for command in [guarded(&Guard::default(), &encode_command(&op)), encode_translated(&op, &texts), within] {
+                let truncated = &command[..command.len() - 1];
+                assert_eq!((added_points(truncated), may_add_data(truncated)), expected, "{op:?}");
+            }
+        }
     }
 
     #[test]
