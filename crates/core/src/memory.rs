@@ -546,6 +546,15 @@ mod tests {
     }
 
     #[test]
+    fn a_response_of_moderate_size_is_refused_when_the_budget_is_full() {
+        let memory = Arc::new(Memory::new(100 << 20, 90));
+        memory.record(20 << 20);
+        let response = memory.request();
+        assert_eq!(response.add_answer(17 << 20), Ok(()));
+        assert_eq!(memory.request().add_answer(1 << 20), Err(AnswerRefusal::Others));
+    }
+
+    #[test]
     fn requests_do_not_make_memory_short_at_once() {
         let memory = Arc::new(Memory::new(100 << 20, 90));
         let request = memory.request();
