@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use super::archive::Indexes;
 use super::create::Versions;
 use super::failed;
-use super::replay::{ArchivedGroup, Replay, open_replica};
+use super::replay::{ArchivedGroup, Replay};
 use crate::{Backups, Error};
 
 /// The objects that make up a shard at some moment. Every node that reads them gets the same points.
@@ -88,7 +88,8 @@ impl ArchivedShard {
             }
             is_wanted()
         };
-        let rebuilt = replay.rebuild(&self.group, (loader.store().clone(), scratch.path()), open_replica, &go_on)?;
+        let open = |store, folder: &Path| replay.open_replica(store, folder);
+        let rebuilt = replay.rebuild(&self.group, (loader.store().clone(), scratch.path()), open, &go_on)?;
         self.check(&rebuilt)?;
         self.complete(&replay, &rebuilt, config, image.path())?;
         Ok(loader.add_checkpoint(image.path())?)

@@ -18,7 +18,7 @@ use quiver_raft::ArchivedEntry;
 use quiver_runtime::task;
 use quiver_storage::LogRecord;
 
-use super::archive::{Archived, SEGMENT_BYTES_MAX, Segment};
+use super::archive::{Archived, SEGMENT_BYTES_MAX};
 use super::plan::{END_OF_TIME, Until};
 use super::{blocking, failed};
 use crate::install::offering_node;
@@ -33,8 +33,6 @@ const CLOSING_POLL: Duration = Duration::from_millis(500);
 
 /// This long after a shard's removal, nothing can fill its gaps any more.
 const SETTLED: Duration = Duration::from_secs(600);
-
-const SEGMENTS_AHEAD_MAX: usize = 8;
 
 /// The number of shards that a scan collects before it lists their objects.
 const BATCH: usize = 1_024;
@@ -192,11 +190,10 @@ impl Backups {
                 scan.advance(MetaState::clone(&state), start.at);
                 scan.next = start.index + 1;
             }
-            let read = |segment: Segment| archive.segment(cluster, META_GROUP, segment);
-            let mut segments = futures::stream::iter(archived.follow(scan.next)).map(read).buffered(SEGMENTS_AHEAD_MAX);
+            let mut segments = self.archiving()?.read_segments(cluster, META_GROUP, archived.follow(scan.next));
             let mut examined = scan.open.len();
-            while let Some(records) = segments.next().await {
-                scan.apply(records?).await?;
+            while let Some((records, _room)) = segments.next().await.transpose()? {
+                scan.apply(records).await?;
                 if scan.open.len() >= examined + BATCH {
                     self.examine(scan, horizon).await?;
                     examined = scan.open.len();

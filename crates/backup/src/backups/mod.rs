@@ -32,6 +32,7 @@ mod put_back;
 mod replay;
 pub mod restore;
 mod schedule;
+mod segments;
 mod tenants;
 
 pub use archive::Backup;
@@ -155,12 +156,13 @@ pub struct Archiving {
     former: former_shards::FormerShards,
     /// The first shard of each part that this node is offloading.
     offloading: Mutex<BTreeSet<ShardId>>,
+    segment_room: segments::SegmentRoom,
     /// The archiver, and what follows the schedule.
     background: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Archiving {
-    pub(crate) fn open(settings: BackupSettings, wake: Arc<Notify>) -> Result<Archiving, OpenError> {
+    pub(crate) fn open(settings: BackupSettings, control: &ControlPlane) -> Result<Archiving, OpenError> {
         let path = match &settings.place {
             BackupPlace::Folder(path) => path.clone(),
             BackupPlace::S3(bucket) => PathBuf::from(bucket.url()),
@@ -171,7 +173,7 @@ impl Archiving {
             interval: settings.interval,
             schedule: settings.schedule,
             schedule_change: tokio::sync::Mutex::default(),
-            wake,
+            wake: control.archiver_signal(),
             wake_states: Arc::default(),
             led: Mutex::default(),
             log_progress: Mutex::default(),
@@ -183,6 +185,7 @@ impl Archiving {
             adoption: tokio::sync::Mutex::default(),
             former: Default::default(),
             offloading: Mutex::default(),
+            segment_room: segments::SegmentRoom::new(control.memory()),
             background: Mutex::default(),
         })
     }
@@ -225,7 +228,7 @@ pub struct Backups {
 impl Backups {
     /// Opens the archive that the settings name. Without one, all operations fail with [`Error::NoArchive`].
     pub fn open(snapshots: &Snapshots, settings: Option<BackupSettings>) -> Result<Backups, OpenError> {
-        let open = |settings| Archiving::open(settings, snapshots.control.archiver_signal());
+        let open = |settings| Archiving::open(settings, &snapshots.control);
         let state = settings.map(open).transpose()?.map(Arc::new);
         let (engine, control) = (snapshots.engine.clone(), Arc::clone(&snapshots.control));
         Ok(Backups { state, snapshots: snapshots.clone(), engine, control })

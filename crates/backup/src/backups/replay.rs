@@ -16,14 +16,12 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
-use super::archive::{Archive, Indexes, Segment, State};
+use super::archive::{Archive, Indexes, State};
 use super::failed;
 use super::plan::{Plan, Until};
 use crate::download::Download;
 use crate::{Backups, Error};
 
-/// Segments that are read ahead; each is held in memory.
-const SEGMENTS_AHEAD_MAX: usize = 4;
 /// The database is written once and read once.
 const DB_SETTINGS: DbSettings = DbSettings { block_cache_bytes: 8 << 20, memtable_bytes: 32 << 20, reserve_bytes: 0 };
 
@@ -81,11 +79,10 @@ impl Replay<'_> {
     /// When a collection of this name was last deleted, as far as the archive has the log.
     pub(super) fn deleted_at(&self, name: &str) -> Result<Option<Timestamp>, Error> {
         let archived = self.runtime.block_on(self.archive.of_group(self.cluster, META_GROUP))?;
-        let read = |segment: Segment| self.archive.segment(self.cluster, META_GROUP, segment);
-        let mut segments =
-            futures::stream::iter(archived.segments.into_iter().rev()).map(read).buffered(SEGMENTS_AHEAD_MAX);
-        while let Some(records) = self.runtime.block_on(segments.next()) {
-            for record in records?.into_iter().rev() {
+        let newest_first = archived.segments.into_iter().rev().collect();
+        let mut segments = self.backups.archiving()?.read_segments(self.cluster, META_GROUP, newest_first);
+        while let Some((records, _room)) = self.runtime.block_on(segments.next()).transpose()? {
+            for record in records.into_iter().rev() {
                 let entry = decode(META_GROUP, record).map_err(failed)?;
                 let command = entry.command.as_deref().filter(|bytes| !ColdCommand::is_in(bytes));
                 let command = command.map(MetaCommand::decode).transpose()?;
@@ -99,7 +96,7 @@ impl Replay<'_> {
 
     /// A shard. It has no indexes.
     pub(super) fn shard(&self, group: &ArchivedGroup) -> Result<Replayed<Replica>, Error> {
-        self.group(group, open_replica)
+        self.group(group, |store, folder| self.open_replica(store, folder))
     }
 
     /// The shard in an image. It has no indexes either.
@@ -108,7 +105,7 @@ impl Replay<'_> {
         let points = PointDb::open(&folder.path().join(POINTS_FOLDER), &DB_SETTINGS)?;
         let store = points.shard(ShardId(1));
         self.load_image(image, &store, folder.path())?;
-        Ok(Replayed { machine: open_replica(store, folder.path())?, _points: points, _folder: folder })
+        Ok(Replayed { machine: self.open_replica(store, folder.path())?, _points: points, _folder: folder })
     }
 
     fn load_image(&self, image: &Image, store: &ShardStore, folder: &Path) -> Result<(), Error> {
@@ -181,12 +178,11 @@ impl Replay<'_> {
         go_on: &dyn Fn(u64) -> bool,
     ) -> Result<(), Error> {
         let &ArchivedGroup { id: group, ref plan, until, .. } = group;
-        let read = |segment: Segment| self.archive.segment(self.cluster, group, segment);
-        let mut segments = futures::stream::iter(plan.segments.clone()).map(read).buffered(SEGMENTS_AHEAD_MAX);
+        let mut segments = self.backups.archiving()?.read_segments(self.cluster, group, plan.segments.clone());
         let mut next = plan.first_entry();
         for segment in &plan.segments {
-            let Some(records) = self.runtime.block_on(segments.next()) else { break };
-            let records = records?.into_iter().filter(|record| record.index >= next);
+            let Some((records, _room)) = self.runtime.block_on(segments.next()).transpose()? else { break };
+            let records = records.into_iter().filter(|record| record.index >= next);
             let entries: io::Result<Vec<ArchivedEntry>> = records.map(|record| decode(group, record)).collect();
             let mut entries = entries.map_err(failed)?;
             let count = entries.len();
@@ -202,12 +198,14 @@ impl Replay<'_> {
         }
         Ok(())
     }
-}
 
-pub(super) fn open_replica(store: ShardStore, folder: &Path) -> Result<Replica, StorageError> {
-    let (vectors, tuning, fields) = Default::default();
-    let settings = ShardSettings { vectors, tuning, fields, index_dir: folder.join(INDEX_FOLDER), spill: None };
-    Replica::open(store, settings, Box::new(|| {}))
+    /// Opens a shard without indexes. It takes turns with the node's other shards at applying large changes.
+    pub(super) fn open_replica(&self, store: ShardStore, folder: &Path) -> Result<Replica, StorageError> {
+        let (vectors, tuning, fields) = Default::default();
+        let settings = ShardSettings { vectors, tuning, fields, index_dir: folder.join(INDEX_FOLDER), spill: None };
+        let replica = Replica::open(store, settings, Box::new(|| {}))?;
+        Ok(replica.with_limits(u64::MAX, Arc::clone(self.backups.control.memory())))
+    }
 }
 
 fn decode(group: ShardId, record: LogRecord) -> io::Result<ArchivedEntry> {
