@@ -11,6 +11,7 @@ use futures::future::{AbortHandle, abortable};
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use quiver_meter::Account;
 use quiver_runtime::task;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Status, Streaming};
@@ -103,7 +104,8 @@ impl Exchange {
 }
 
 /// The server side of a stream. It answers requests concurrently, until the client leaves or the sender of `serving` is dropped.
-pub(crate) fn serve<F: Future<Output = pb::Answer> + Send + 'static>(
+/// The account of an answer is kept while that waits for the connection.
+pub(crate) fn serve<F: Future<Output = (pb::Answer, Option<Account>)> + Send + 'static>(
     mut requests: Streaming<pb::NumberedCall>,
     answer: impl Fn(pb::Call) -> F + Send + 'static,
     mut serving: watch::Receiver<()>,
@@ -123,7 +125,8 @@ pub(crate) fn serve<F: Future<Output = pb::Answer> + Send + 'static>(
                     Some(Ok(pb::NumberedCall { number, call: Some(call) })) => {
                         let (answer, responses) = (answer(call), &responses);
                         let (respond, handle) = abortable(async move {
-                            responses.send(Ok(pb::NumberedAnswer { number, answer: Some(answer.await) })).await
+                            let (answer, account) = answer.await;
+                            responses.send((pb::NumberedAnswer { number, answer: Some(answer) }, account)).await
                         });
                         cancel.insert(number, handle);
                         running.push(respond.map(move |_| number));
@@ -134,5 +137,5 @@ pub(crate) fn serve<F: Future<Output = pb::Answer> + Send + 'static>(
             }
         }
     });
-    stream::poll_fn(move |context| queue.poll_recv(context)).boxed()
+    stream::poll_fn(move |context| queue.poll_recv(context)).map(|(answer, _account)| Ok(answer)).boxed()
 }

@@ -24,6 +24,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod unsent;
 
 pub use client::{
     AddressBook, Introduction, JoinError, NotReplaceableError, PeerClients, PeerSettings, check_replaceable,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt};
+use quiver_meter::{Account, Budget};
 use quiver_model::ShardId;
 use quiver_raft::{AnswerError, Message, Node};
 use quiver_runtime::task;
@@ -27,13 +28,15 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
+use tower::util::MapResponseLayer;
 
 use crate::pb::answer::Outcome;
 use crate::pb::gate_server::{Gate, GateServer};
 use crate::pb::peer_server::{Peer, PeerServer};
 use crate::transfer::Inbox;
 use crate::{
-    ANSWER_BYTES_MAX, CLUSTER_HEADER, Credentials, KEY_HEADER, REQUEST_BYTES_MAX, exchange, kind_from_pb, locations, pb,
+    ANSWER_BYTES_MAX, CLUSTER_HEADER, Credentials, KEY_HEADER, REQUEST_BYTES_MAX, exchange, kind_from_pb, locations,
+    pb, unsent,
 };
 
 /// As in the client.
@@ -204,6 +207,11 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// Answers with a stream, which begins within the caller's timeout. It is produced on demand; dropping it cancels
     /// the rest.
     fn fetch(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<AnswerStream, String>>;
+
+    /// Returns the budget in which a large answer counts until it has been sent.
+    fn budget(&self) -> Option<Arc<Budget>> {
+        None
+    }
 }
 
 /// A streamed answer; an error ends it.
@@ -261,6 +269,7 @@ where
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_MAX))
+        .layer(MapResponseLayer::new(unsent::charged))
         .add_service(server)
         .add_service(gate)
         .serve_with_incoming_shutdown(connections, stop)
@@ -361,12 +370,18 @@ async fn answer(node: Arc<Node>, question: pb::Question) -> pb::Answer {
     answered(node.answer(message).await)
 }
 
-async fn answer_call(node: Arc<Node>, host: Arc<dyn RequestHandler>, call: pb::Call) -> pb::Answer {
+/// Returns the answer, and the account that holds its memory if it is large.
+async fn answer_call(node: Arc<Node>, host: Arc<dyn RequestHandler>, call: pb::Call) -> (pb::Answer, Option<Account>) {
+    const SMALL_BYTES: usize = 256 << 10;
     let answer = match check_addressee(&node, call.to) {
         Ok(()) => host.answer(call.body, Duration::from_millis(call.within_ms)).await,
         Err(why) => Err(why),
     };
-    pb::Answer { outcome: Some(answer.map_or_else(Outcome::Refused, Outcome::Body)) }
+    let bytes = answer.as_ref().map_or(0, Vec::len);
+    let account = (bytes > SMALL_BYTES).then(|| host.budget()).flatten().map(|budget| budget.open());
+    // The answer exists already, so a refusal changes nothing. The transport copies it once.
+    account.iter().for_each(|account| _ = account.reserve(2 * bytes as u64));
+    (pb::Answer { outcome: Some(answer.map_or_else(Outcome::Refused, Outcome::Body)) }, account)
 }
 
 fn answered(outcome: Result<Vec<u8>, AnswerError>) -> pb::Answer {
@@ -385,7 +400,10 @@ impl Peer for PeerRpc {
     type ExchangeStream = BoxStream<'static, Result<pb::NumberedAnswer, Status>>;
 
     async fn ask(&self, request: Request<pb::Call>) -> Result<Response<pb::Answer>, Status> {
-        Ok(Response::new(answer_call(Arc::clone(&self.node), Arc::clone(&self.host), request.into_inner()).await))
+        let (answer, account) = answer_call(Arc::clone(&self.node), Arc::clone(&self.host), request.into_inner()).await;
+        let mut response = Response::new(answer);
+        account.into_iter().for_each(|account| _ = response.extensions_mut().insert(account));
+        Ok(response)
     }
 
     async fn exchange(

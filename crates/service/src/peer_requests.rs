@@ -24,6 +24,7 @@ use quiver_engine::read::{Count, ScrollRead};
 use quiver_engine::remote::{LatestReply, ReadFailure, ReadReply};
 use quiver_engine::strict::{SizesRead, TenantSizesRead};
 use quiver_engine::versions::PointVersions;
+use quiver_meter::Budget;
 use quiver_peer::{AnswerStream, RequestHandler};
 
 use crate::service::Parts;
@@ -52,6 +53,10 @@ impl RequestHandler for PeerRequestHandler {
 
     fn fetch(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<AnswerStream, String>> {
         Box::pin(async move { self.parts()?.snapshots.send(&body, within).await })
+    }
+
+    fn budget(&self) -> Option<Arc<Budget>> {
+        Some(Arc::clone(self.parts().ok()?.engine.memory().budget()))
     }
 }
 
