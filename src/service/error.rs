@@ -129,7 +129,7 @@ released_error! {
         EngineError::InPoint { id, source } => Error::InPoint { id, source: Box::new((*source).into()) },
         EngineError::Refused(refusal) => refusal.into(),
         EngineError::RequestTooLarge { bytes_max } => Error::AnswerTooLarge { bytes_max },
-        EngineError::MetadataTooLarge { bytes_max } => Error::AnswerTooLarge { bytes_max: bytes_max as u64 },
+        EngineError::SettingsTooLarge { bytes_max } => Error::AnswerTooLarge { bytes_max: bytes_max as u64 },
         EngineError::PayloadTooLarge { id } => {
             let source = Error::TooLarge { bytes: PAYLOAD_BYTES_MAX + 1, bytes_max: PAYLOAD_BYTES_MAX };
             Error::InPoint { id, source: Box::new(source) }

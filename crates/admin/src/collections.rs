@@ -6,15 +6,11 @@ use quiver_cluster::{MetaChange, MetaCommand};
 use quiver_control::{NotRunning, own_time};
 use quiver_engine::checks::SHARDS_PER_COLLECTION_MAX;
 use quiver_engine::{seen, with_deadline};
+use quiver_model::CollectionConfig;
 use quiver_model::collection::{AliasAction, CollectionConfigDiff, CollectionName, NAME_SEPARATOR};
 use quiver_model::datetime::Timestamp;
-use quiver_model::payload::parsed_bytes;
-use quiver_model::{CollectionConfig, Payload};
 
 use crate::{Admin, EngineError, Error};
-
-/// The `metadata` of all collections may take one part in this many of a node's memory.
-const METADATA_ONE_IN: u64 = 16;
 
 /// An alias and its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +36,6 @@ impl Admin {
             let what = format!("shard_number above {SHARDS_PER_COLLECTION_MAX}");
             return Err(EngineError::Unimplemented { what }.into());
         }
-        self.check_metadata(name.as_str(), config.metadata.as_ref())?;
         self.engine.choose_prefixes(&mut config);
         with_deadline(deadline, "creating a collection", async {
             self.begin_expiry(&mut config.expiry).await?;
@@ -80,7 +75,6 @@ impl Admin {
             if self.control.state().names_several(name) {
                 return Err(EngineError::SeveralCollections { name: name.to_owned() }.into());
             }
-            self.check_metadata(name, diff.metadata.as_ref())?;
             self.begin_expiry(&mut diff.expiry).await?;
             if let (Some(expiry), Some(since)) = (&mut diff.expiry, ttl_since) {
                 expiry.since = expiry.since.min(since);
@@ -96,24 +90,6 @@ impl Admin {
             Ok(self.control.reconcile_all_nodes().await?)
         })
         .await
-    }
-
-    /// Fails if the `metadata` of all collections would become too large, once these changes are made to that of a new or an existing one.
-    /// Every node keeps it parsed, and has several copies of it during a change.
-    pub(crate) fn check_metadata(&self, name: &str, changes: Option<&Payload>) -> Result<(), Error> {
-        let Some(changes) = changes else { return Ok(()) };
-        let state = self.control.state();
-        let old = state.collection(name).and_then(|collection| collection.config.metadata.as_ref());
-        let mut new = old.cloned().unwrap_or_default();
-        new.merge(changes);
-        let bytes_of = |metadata: &Payload| parsed_bytes(&metadata.to_json(), None);
-        let added = bytes_of(&new).saturating_sub(old.map_or(0, bytes_of));
-        let all = state.collections().filter_map(|collection| collection.config.metadata.as_ref());
-        let bytes_max = self.engine.memory().part(METADATA_ONE_IN, usize::MAX);
-        if added > 0 && added + all.map(bytes_of).sum::<usize>() > bytes_max {
-            return Err(EngineError::MetadataTooLarge { bytes_max }.into());
-        }
-        Ok(())
     }
 
     /// False when there was none. Drops its aliases. Its data is gone when this returns.
@@ -167,7 +143,9 @@ impl Admin {
     pub async fn update_aliases(&self, actions: Vec<AliasAction>, deadline: Option<Instant>) -> Result<(), Error> {
         self.run(deadline, "updating aliases", async {
             let renames = actions.iter().any(|action| matches!(action, AliasAction::RenameCollection { .. }));
-            self.control.change_meta(&MetaCommand::UpdateAliases { actions }).await?;
+            let command = MetaCommand::UpdateAliases { actions };
+            let _reserved = self.engine.reserve_for_settings(&command)?;
+            self.control.change_meta(&command).await?;
             if renames {
                 self.control.reconcile().await?;
             }
@@ -179,8 +157,18 @@ impl Admin {
 
     /// Sorted; of the collections to which the caller has a right.
     pub fn aliases(&self) -> Vec<Alias> {
+        self.aliases_of(|_| true)
+    }
+
+    /// Like [`Admin::aliases`], but it fails if the request has no memory for them.
+    pub fn list_aliases(&self) -> Result<Vec<Alias>, Error> {
+        self.engine.check_room_for_aliases()?;
+        Ok(self.aliases())
+    }
+
+    fn aliases_of(&self, is_meant: impl Fn(&str) -> bool) -> Vec<Alias> {
         let state = self.control.state();
-        let aliases = state.aliases().filter(|(_, collection)| self.engine.tenant(&state, collection).is_ok());
+        let aliases = state.aliases().filter(|(_, name)| is_meant(name) && self.engine.tenant(&state, name).is_ok());
         aliases
             .map(|(alias, collection)| Alias { alias: alias.to_owned(), collection: collection.to_owned() })
             .collect()
@@ -189,6 +177,7 @@ impl Admin {
     /// The aliases of one collection, sorted.
     pub async fn collection_aliases(&self, name: &str) -> Result<Vec<Alias>, Error> {
         let collection = self.engine.collection_now(name).await?;
-        Ok(self.aliases().into_iter().filter(|alias| alias.collection == collection.name).collect())
+        self.engine.check_room_for_aliases()?;
+        Ok(self.aliases_of(|name| name == collection.name))
     }
 }

@@ -60,7 +60,6 @@ impl Admin {
         let begin = async {
             let (state, known) = self.latest(&from.collection).await?;
             check_copy(&state, &known, to.as_str(), &config)?;
-            self.check_metadata(to.as_str(), config.metadata.as_ref())?;
             let source = self.awake(&from.collection, None).await?;
             let factor = config.replication_factor;
             if factor != source.config.replication_factor && source.key_factors.values().any(|own| *own > factor) {

@@ -71,9 +71,9 @@ pub enum Error {
     /// The request would not fit into the memory for requests even if it were the only one.
     #[error("the request needs more than {bytes_max} bytes of memory")]
     RequestTooLarge { bytes_max: u64 },
-    /// The `metadata` of all collections would take too much of the node's memory.
-    #[error("the metadata of all collections needs more than {bytes_max} bytes of memory")]
-    MetadataTooLarge { bytes_max: usize },
+    /// The settings and aliases of all collections would take too much of the node's memory.
+    #[error("the settings and aliases of all collections need more than {bytes_max} bytes of memory")]
+    SettingsTooLarge { bytes_max: usize },
     /// A sparse vector for a dense one, or the reverse.
     #[error("expected a sparse vector and got a dense one, or the reverse")]
     SparseMismatch,

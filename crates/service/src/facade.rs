@@ -143,6 +143,7 @@ delegate! {
 
     fn collections() -> Vec<String>;
     fn aliases() -> Vec<Alias>;
+    fn list_aliases() -> Result<Vec<Alias>, AdminError>;
     fn node_memory() -> NodeMemory;
     fn is_of_cluster() -> bool;
     fn cluster_report() -> Option<ClusterReport>;

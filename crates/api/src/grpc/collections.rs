@@ -150,7 +150,7 @@ impl Collections for CollectionsRpc {
         request: Request<pb::ListAliasesRequest>,
     ) -> Result<Response<pb::ListAliasesResponse>, Status> {
         let (call, service) = self.calls.enter(request.extensions())?;
-        let aliases = service.aliases().into_iter().map(wire_from_alias).collect();
+        let aliases = service.list_aliases().map_err(failed)?.into_iter().map(wire_from_alias).collect();
         Ok(Response::new(pb::ListAliasesResponse { aliases, time: call.elapsed_s() }))
     }
 

@@ -185,7 +185,7 @@ struct AliasDescription {
 }
 
 pub(super) async fn aliases(call: Call<()>) -> Envelope<Aliases> {
-    answer(call.started, Aliases::from(call.service.aliases()))
+    answer(call.started, Aliases::from(call.service.list_aliases()?))
 }
 
 pub(super) async fn collection_aliases(call: Call<String>) -> Envelope<Aliases> {

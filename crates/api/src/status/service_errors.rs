@@ -97,9 +97,9 @@ impl From<EngineError> for ApiError {
                  less of each (`with_payload`, `with_vectors`)",
                 bytes_max >> 20
             )),
-            E::MetadataTooLarge { bytes_max } => ApiError::bad_request(format_args!(
-                "the `metadata` of all collections would take more than {} MiB of memory, which is a sixteenth of the node's \
-                 limit: store large values in the payloads of points, or raise that limit",
+            E::SettingsTooLarge { bytes_max } => ApiError::bad_request(format_args!(
+                "the settings, `metadata` and aliases of all collections would take more than {} MiB of memory, which is a \
+                 sixteenth of the node's limit: store large values in the payloads of points, delete aliases, or raise that limit",
                 bytes_max >> 20
             )),
             E::RequestTooLarge { bytes_max } => quiver_meter::Refusal::TooLarge { bytes_max }.into(),
