@@ -19,6 +19,7 @@ from test_memory_bounds import POINTS, count, status_mib, takes_at_most
 
 LIMIT_MIB = 400
 OBJECTS = [{"a": 1}] * 1_000
+STATE_TOO_LARGE = "aliases of all collections would take more than 25 MiB"
 TOO_LARGE = "needs more memory than the [0-9]+ MiB"
 
 
@@ -68,6 +69,22 @@ def bm25(word_count):
     return {"text": words(word_count), "model": "qdrant/bm25"}
 
 
+def long_words(count):
+    return " ".join(f"{n:x<120}" for n in range(count))
+
+
+def on_prefixes(match):
+    return {"filter": {"must": {"key": "prefixes", "match": match}}}
+
+
+def create_text_indexes(node):
+    prefixes = {"tokenizer": "prefix", "phrase_matching": True}
+    for field, options in {"text": {"scoring": True}, "prefixes": prefixes, LONG_KEY: {}}.items():
+        call(node, "PUT", "/collections/c/index?wait=true", {"field_name": field, "field_schema": {"type": "text"} | options})
+
+
+LONG_KEY = "k" * 50_000
+FUZZY = {"key": "other", "match": {"text": "abcdefghijklmnopqrstuvwxyz0123456 " * 15, "fuzzy": True}}
 BODIES = {
     "small objects": lambda: ("PUT", "", upsert(1, 1_200)),
     "conditions": lambda: ("POST", "/count", {"filter": {"must": [{}] * 2_000_000}}),
@@ -78,8 +95,15 @@ BODIES = {
     "words in a write": lambda: ("POST", "/delete", {"filter": text_filter(500_000)}),
     "words in a formula": lambda: ("POST", "/query", {"prefetch": {}, "query": {"formula": text_filter(2_500_000)["must"]}}),
     "words of a text query": lambda: ("POST", "/query", {"query": {"text": words(2_500_000)}, "using": "text"}),
-    "words of a BM25 query": lambda: ("POST", "/query", {"query": bm25(3_000_000), "using": "words"}),
-    "words of a BM25 document": lambda: ("PUT", "", {"points": [{"id": 1, "vector": {"words": bm25(3_000_000)}}]}),
+    "prefixes of a BM25 document": lambda: (
+        "PUT",
+        "",
+        {"points": [{"id": 1, "vector": {"words": bm25(0) | {"text": long_words(50_000), "options": {"tokenizer": "prefix"}}}}]},
+    ),
+    "prefixes of a phrase": lambda: ("POST", "/count", on_prefixes({"phrase": long_words(50_000)})),
+    "prefixes of a phrase in a write": lambda: ("POST", "/delete", on_prefixes({"phrase": long_words(50_000)})),
+    "words with typos": lambda: ("POST", "/count", {"filter": {"should": [FUZZY] * 25_000}}),
+    "words of a write under a long key": lambda: ("POST", "/delete", {"filter": {"must": {"key": LONG_KEY, "match": {"text": words(9_000)}}}}),
     "words of an IDF corpus": lambda: (
         "POST",
         "/query",
@@ -113,7 +137,7 @@ BODIES = {
 
 @pytest.mark.parametrize("name", BODIES)
 def test_a_request_that_can_never_fit_gets_a_final_error(node, name):
-    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "scoring": True}})
+    create_text_indexes(node)
     method, path, body = BODIES[name]()
     with pytest.raises(Refused, match=TOO_LARGE) as refusal:
         eventually(lambda: call(node, method, POINTS + path, body))
@@ -440,20 +464,93 @@ def test_the_metadata_of_all_collections_is_limited(node):
     call(node, "PATCH", "/collections/c", {"metadata": metadata})
     config = {"vectors": {"size": 2, "distance": "Euclid"}, "metadata": metadata}
     for method, name, body in [("PUT", "other", config), ("PATCH", "c", {"metadata": {"more": metadata}})]:
-        with pytest.raises(Refused, match="`metadata` of all collections would take more than 25 MiB"):
+        with pytest.raises(Refused, match=STATE_TOO_LARGE):
             call(node, method, f"/collections/{name}", body)
     call(node, "PATCH", "/collections/c", {"metadata": {"items": None}})
     call(node, "PUT", "/collections/other", config)
 
 
-def test_the_reads_of_one_request_do_not_refuse_each_other_on_another_node(site):
-    """The other node has room for the filter in only some of its shards at a time."""
+def test_aliases_and_strict_mode_do_not_grow_without_a_limit(node):
+    def names(number):
+        return [f"{number}_{n:x<200}" for n in range(20_000)]
+
+    def create_aliases(number):
+        actions = [{"create_alias": {"collection_name": "c", "alias_name": name}} for name in names(number)]
+        call(node, "POST", "/collections/aliases", {"actions": actions})
+
+    for number in range(4):
+        create_aliases(number)
+    with pytest.raises(Refused, match=STATE_TOO_LARGE):
+        create_aliases(4)
+    with pytest.raises(Refused, match=STATE_TOO_LARGE):
+        call(node, "PATCH", "/collections/c", {"strict_mode_config": {"sparse_config": {name: {} for name in names(0)}}})
+    rename = {"rename_collection": {"old_collection_name": "c", "new_collection_name": "c" * 200}}
+    with pytest.raises(Refused, match=STATE_TOO_LARGE):
+        call(node, "POST", "/collections/aliases", {"actions": [rename]})
+    # An alias can still be pointed at a collection, and all of them can be listed.
+    create_aliases(3)
+    assert len(call(node, "GET", "/aliases")["aliases"]) > 70_000
+
+
+def test_a_long_value_on_a_text_index_and_a_bm25_query_in_many_languages_need_little(node):
+    create_text_indexes(node)
+    for number, text in enumerate([long_words(200), long_words(201), "y" * 20_000], 1):
+        node.write("c", [number], payload={"prefixes": text})
+        assert count(node, on_prefixes({"value": text})["filter"]["must"]) == 1
+    call(node, "POST", f"{POINTS}/delete?wait=true", on_prefixes({"value": long_words(50_000)}))
+    options = {"language": ["english", "german", "french", "spanish", "italian", "dutch"]}
+    query = bm25(0) | {"text": "q " * 1_500_000, "options": options}
+    assert call(node, "POST", f"{POINTS}/query", {"query": query, "using": "words"}) == {"points": []}
+
+
+def test_a_write_whose_lists_of_integers_cannot_be_applied(node):
+    listed = pb.Condition(field=pb.FieldCondition(key="n", match=pb.Match(integers=pb.RepeatedIntegers(integers=[1] * 1_000_000))))
+    delete = pb.DeletePoints(collection_name="c", wait=True, points=pb.PointsSelector(filter=pb.Filter(should=[listed] * 16)))
+    with grpc.insecure_channel(f"127.0.0.1:{node.grpc_port}") as channel, pytest.raises(grpc.RpcError, match=TOO_LARGE):
+        pb.PointsStub(channel).Delete(delete)
+
+
+def with_shards_on_limited_node(site, shard_count):
     first, other = nodes = connect_nodes([site.node(), limited(site.node())])
     start(*nodes)
     wait_for_voters(nodes)
     call(first, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "sharding_method": "custom"})
-    key = {"shard_key": "a", "shards_number": 6, "replication_factor": 1, "placement": [other.peer_id()]}
+    key = {"shard_key": "a", "shards_number": shard_count, "replication_factor": 1, "placement": [other.peer_id()]}
     call(first, "PUT", "/collections/c/shards", key)
+    return nodes
+
+
+def test_a_node_limits_the_filters_and_responses_of_reads_through_another_node(site):
+    first, other = with_shards_on_limited_node(site, 1)
+    first.write("c", [1], "a", {"text": "x" * 20_000_000})
+    refuses(first, f"{POINTS}/count", {"filter": {"should": [FUZZY] * 25_000}})
+
+    def retrieve(_):
+        with contextlib.suppress(Refused):
+            return len(call(first, "POST", POINTS, {"ids": list(range(400)), "with_payload": True}))
+
+    with concurrent.futures.ThreadPoolExecutor(60) as pool:
+        assert 1 in list(pool.map(retrieve, range(180)))
+    assert peak_mib(other) < LIMIT_MIB
+    eventually(lambda: other.metric("quiver_request_memory_bytes") == 0)
+
+
+def test_shards_read_the_large_segments_of_a_backup_in_turn(site, tmp_path):
+    start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 8})
+    node.write("c", [1])
+    call(node, "POST", "/backups")
+    for letter in "abcd":
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": {"text": letter * 12_000_000}})
+    call(node, "POST", "/backups")
+    call(node, "POST", "/backups/restore", {"collection": "c", "name": "again"})
+    assert call(node, "GET", "/collections/again/points/1")["payload"]["text"][0] == "d"
+    assert peak_mib(node) < LIMIT_MIB
+
+
+def test_the_reads_of_one_request_do_not_refuse_each_other_on_another_node(site):
+    """The other node has room for the filter in only some of its shards at a time."""
+    first, _ = with_shards_on_limited_node(site, 6)
     first.write("c", range(20), "a", {"tag": 1})
     assert count(first, {"should": [{}] * 500_000}) == 20
 

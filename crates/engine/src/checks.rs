@@ -23,11 +23,12 @@ use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, MultiVector, NamedVectors, Point, PointId, PointOp, PointSelector,
     Vector, VectorParams,
 };
-use quiver_payload::filter::{has_text_conditions, needs_vectors, payload_keys, text_word_count, word_count};
+use quiver_payload::filter::{has_text_conditions, needs_vectors, payload_keys};
 use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_translated, translate_op_for_log};
 
 use crate::Error;
 use crate::error_conversions::from_write;
+use crate::filter_memory::reserve_for_write;
 
 /// Shards of one collection: each is a group with a log and indexes of its own.
 pub const SHARDS_PER_COLLECTION_MAX: u32 = 256;
@@ -42,40 +43,6 @@ const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// Ids per entry of an operation by ids: at 17 bytes each about half of [`ENTRY_BYTES_MAX`].
 const ENTRY_IDS_MAX: usize = 524_288;
 
-/// The memory for one word of a full-text condition, in a shard that evaluates it.
-const WORD_BYTES: usize = 320;
-/// A write to a collection with text indexes needs this many times as much, because its log entry has a condition for each word.
-const LOGGED_WORD_COPIES: usize = 6;
-/// The memory for one word of a text that becomes a BM25 vector. Those of a short text are not worth counting.
-const WEIGHED_WORD_BYTES: usize = 128;
-const SHORT_TEXT_BYTES: usize = 16 << 10;
-
-/// In how many shards a step runs at once, and how many steps of a request can run at once in all.
-#[derive(Clone, Copy)]
-pub(crate) struct Concurrency {
-    pub(crate) shards: usize,
-    pub(crate) threads: usize,
-}
-
-impl Concurrency {
-    fn expect(self, bytes: usize) -> Result<(), Refusal> {
-        match bytes as u64 {
-            0 => Ok(()),
-            bytes => quiver_meter::expect(bytes * self.shards as u64, bytes * self.threads as u64),
-        }
-    }
-}
-
-/// Reserves the memory for the words of a filter. Splitting a text cannot be interrupted.
-pub(crate) fn check_room_for_words(filter: Option<&Filter>, concurrency: Concurrency) -> Result<(), Refusal> {
-    concurrency.expect(filter.map_or(0, word_count) * WORD_BYTES)
-}
-
-/// Like [`check_room_for_words`], for the text of a query that a text index scores.
-pub(crate) fn check_room_for_text(text: &str, concurrency: Concurrency) -> Result<(), Refusal> {
-    concurrency.expect(text_word_count(text) * WORD_BYTES)
-}
-
 /// Reserves the memory for the copies of a selector that a read makes.
 pub(crate) fn check_room_for_selector(selector: &PayloadSelector) -> Result<(), Refusal> {
     const COPIES: usize = 3;
@@ -83,20 +50,6 @@ pub(crate) fn check_room_for_selector(selector: &PayloadSelector) -> Result<(), 
     let (PayloadSelector::Include(paths) | PayloadSelector::Exclude(paths)) = selector else { return Ok(()) };
     let step_count: usize = paths.iter().map(|path| 1 + path.rest.len()).sum();
     quiver_meter::expect((COPIES * STEP_BYTES * step_count) as u64, u64::MAX)
-}
-
-/// Like [`check_room_for_words`], for a text that becomes a BM25 vector.
-pub(crate) fn check_room_to_weigh(text: &str) -> Result<(), Refusal> {
-    match text.len() {
-        ..=SHORT_TEXT_BYTES => quiver_meter::poll(),
-        _ => quiver_meter::check_room_for((text_word_count(text) * WEIGHED_WORD_BYTES) as u64),
-    }
-}
-
-/// Like [`check_room_for_words`], for a write. Shards take turns at applying large ones.
-pub(crate) fn check_room_for_logged_words(filter: Option<&Filter>, texts: &TextIndexes) -> Result<(), Error> {
-    let copies = if texts.is_empty() { 1 } else { LOGGED_WORD_COPIES };
-    check_room_for_words(filter, Concurrency { shards: copies, threads: copies }).map_err(from_write)
 }
 
 /// Returns the text indexes on which the meaning of these filters may depend. Others would only enlarge the log entry with their stopwords.
@@ -142,7 +95,7 @@ impl WritePlan {
     /// Checks `op` against the collection's vectors and splits it over `shard_count` shards.
     pub fn new(config: &CollectionConfig, shard_count: usize, mut op: PointOp) -> Result<WritePlan, Error> {
         let texts = text_indexes_for(config, op.filter());
-        check_room_for_logged_words(op.filter(), &texts)?;
+        reserve_for_write(config, op.filter())?;
         if !texts.is_empty() {
             translate_op_for_log(&mut op, &texts);
         }

@@ -1,5 +1,6 @@
 //! Counts the distinct values of a field, and computes statistics of its numbers (docs/protocol.md, "Aggregations").
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use quiver_control::ReadKind;
@@ -139,6 +140,10 @@ impl ShardRead for ValueStatsRead {
     const WHAT: &'static str = "statistics of a field";
     const KIND: ReadKind = ReadKind::ValueStats;
     type Part = ValueStats;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.filter.as_ref().map(Cow::Borrowed)
+    }
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<ValueStats, ReadError> {
         shard.value_stats(&self.request.key, self.filter.as_ref(), self.request.interval, stop)

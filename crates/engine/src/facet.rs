@@ -1,5 +1,6 @@
 //! Facets: the most frequent values of an indexed payload field.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -67,6 +68,10 @@ impl ShardRead for Facet {
     const WHAT: &'static str = "facet";
     const KIND: ReadKind = ReadKind::Facet;
     type Part = Vec<FacetHit>;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.filter.as_ref().map(Cow::Borrowed)
+    }
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Vec<FacetHit>, ReadError> {
         shard.facet(&self.key, self.filter.as_ref(), self.values_max, stop)

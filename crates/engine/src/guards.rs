@@ -8,7 +8,8 @@ use quiver_model::{CollectionConfig, Condition, Filter, PointOp};
 use quiver_payload::filter::needs_vectors;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
-use crate::checks::{WritePlan, check_room_for_logged_words, text_indexes_for};
+use crate::checks::{WritePlan, text_indexes_for};
+use crate::filter_memory::reserve_for_write;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error};
 
@@ -54,7 +55,7 @@ fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Preconditio
     let filter = if let Precondition::Present { filter, .. } = &precondition { filter.as_ref() } else { None };
     let texts = text_indexes_for(&route.collection.config, filter.into_iter().chain(&within));
     if let Precondition::Present { filter: Some(filter), .. } = &mut precondition {
-        check_room_for_logged_words(Some(filter), &texts)?;
+        reserve_for_write(&route.collection.config, Some(filter))?;
         quiver_shard::translate_for_log(filter, &texts);
     }
     Ok(OnlyIf { id: id.clone(), precondition, within, texts })

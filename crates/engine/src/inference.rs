@@ -9,12 +9,12 @@ use std::time::Instant;
 use quiver_cluster::Collection;
 use quiver_inference::{self as models, Description, Embeddings, Kind, Purpose};
 use quiver_model::inference::{Inference, Input, is_bm25};
+use quiver_model::stop::{Stop, Stopped};
 use quiver_model::{CollectionConfig, NamedVectors, PointOp, Vector};
 use quiver_runtime::task;
 use quiver_text::WordSearch;
 use serde_json::{Map, Value};
 
-use crate::checks::check_room_to_weigh;
 use crate::explain::{Outline, Stage};
 use crate::seen::TraceRecorder;
 use crate::vector_models::{
@@ -265,6 +265,11 @@ pub(crate) fn bm25_text(input: &Input) -> Result<&str, Error> {
     }
 }
 
+/// Runs work that stops only if the request holds too much memory.
+pub(crate) fn within_budget<T: Default>(work: impl FnOnce(&Stop) -> Result<T, Stopped>) -> Result<T, Error> {
+    work(&Stop::of_request()).or_else(|Stopped| Ok(quiver_meter::check().map(|()| T::default())?))
+}
+
 /// Replaces the texts of points by their BM25 weights.
 async fn weigh_documents(
     trace: TraceRecorder,
@@ -284,8 +289,7 @@ async fn weigh_documents(
             _ => WordSearch::new(&options_for(&collection.config, &name, &options)).map_err(wrong_input)?,
         };
         let text = bm25_text(&input)?;
-        check_room_to_weigh(text)?;
-        let (weights, tokens) = search.bm25.weigh_document(text);
+        let (weights, tokens) = within_budget(|stop| search.bm25.weigh_document_until(text, stop))?;
         trace.note_tokens(&model, tokens as u64);
         recent.insert(name, (options, search));
         Ok(Vector::Sparse(weights))

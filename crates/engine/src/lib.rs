@@ -34,6 +34,7 @@ pub mod error_conversions;
 pub mod explain;
 pub mod facet;
 pub mod fan_out;
+mod filter_memory;
 mod guards;
 mod inference;
 mod lookup;

@@ -1,5 +1,6 @@
 //! Reads of points by id, page by page, and counts.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use quiver_control::ReadKind;
@@ -160,6 +161,10 @@ impl ShardRead for ScrollRead {
     const KIND: ReadKind = ReadKind::Scroll;
     type Part = ScrollPart;
 
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.filter.as_deref().map(Cow::Borrowed)
+    }
+
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<ScrollPart, ReadError> {
         let filter = self.filter.as_deref();
         match &self.order_by {
@@ -289,6 +294,10 @@ impl ShardRead for Count {
     const WHAT: &'static str = "count";
     const KIND: ReadKind = ReadKind::Count;
     type Part = u64;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.filter.as_ref().map(Cow::Borrowed)
+    }
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<u64, ReadError> {
         shard.count(self.filter.as_ref(), stop)

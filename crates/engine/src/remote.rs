@@ -19,8 +19,10 @@ use quiver_control::{ALL_LOST, Overload, PeerRequest, ReadKind, RemoteShard, Run
 use quiver_core::index::{ExpectedDistances, Stop};
 use quiver_core::memory::Memory;
 use quiver_model::{Path, ShardId};
+use quiver_payload::filter::is_small;
 use quiver_peer::PeerClients;
 use quiver_raft::Peer;
+use quiver_runtime::task;
 use quiver_runtime::timing::{HEDGE_AFTER, REMOTE_READ_TIMEOUT, SHARED_BARRIER_MAX};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -288,6 +290,20 @@ impl Engine {
         Ok(running)
     }
 
+    /// Decodes the reads of another node, and reserves the memory for their filters.
+    fn decode_reads<A: ShardRead>(&self, shard: ShardId, body: &[u8]) -> Result<Vec<A>, Error> {
+        let reads = A::decode(body);
+        quiver_meter::check()?;
+        let reads = reads
+            .map_err(|error| Error::Unavailable { why: format!("unreadable request from another node: {error:?}") })?;
+        for filter in reads.iter().filter_map(A::conditions).filter(|filter| !is_small(filter)) {
+            if let Some(collection) = self.control.state().collection_of(shard) {
+                self.reserve_for_read((&collection.config, 1), &filter)?;
+            }
+        }
+        Ok(reads)
+    }
+
     pub async fn run_reads_as<A: ShardRead>(
         &self,
         replica: &RunningShard,
@@ -296,18 +312,15 @@ impl Engine {
     ) -> Result<Vec<u8>, Error> {
         let (shard, admission) =
             (replica.shard(), Admission::EACH_TIME.in_lane(Lane::of_collection(replica.collection_id())));
-        let unreadable =
-            |error: DecodeError| Error::Unavailable { why: format!("unreadable request from another node: {error:?}") };
         let reads = if body.len() <= UNCHECKED_BYTES_MAX {
-            A::decode(body)
+            self.decode_reads(replica.id, body)?
         } else {
             // This may take seconds, and the current thread also serves Raft's messages and the pings of other nodes.
-            let body = body.to_vec();
-            let decoded = quiver_runtime::task::spawn_blocking(quiver_meter::carried(move || A::decode(&body))).await;
-            decoded.map_err(|error| Error::Unavailable { why: error.to_string() })?
+            let (engine, id, body) = (self.clone(), replica.id, body.to_vec());
+            let decoded = task::spawn_blocking(quiver_meter::carried(move || engine.decode_reads(id, &body))).await;
+            decoded.map_err(|error| Error::Unavailable { why: error.to_string() })??
         };
-        quiver_meter::check()?;
-        let reads: Vec<Arc<A>> = reads.map_err(unreadable)?.into_iter().map(Arc::new).collect();
+        let reads: Vec<Arc<A>> = reads.into_iter().map(Arc::new).collect();
         let known = self.parts_of_gpu(&admission, &shard, &reads, Some(until)).await?;
         if shard.has_expiry() {
             self.control.prepare_read_time().await;
@@ -317,7 +330,9 @@ impl Engine {
             let (shard, is_told) = (Arc::clone(&shard), number < STAGES_MAX);
             move |stop: &Stop| {
                 let made = known.map_or_else(|| make_part(&*read, is_told, &shard, now, stop), Ok);
-                made.map_err(|error| from_read(error, A::WHAT))
+                let made = made.map_err(|error| from_read(error, A::WHAT))?;
+                // Otherwise many reads could fill the budget, and none of them would have room to encode its response.
+                Ok(quiver_meter::keep_room_for_copies().map(|()| made)?)
             }
         });
         let (pool, jobs): (_, Vec<_>) = (&self.shared.pool, jobs.collect());

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quiver_model::SparseVector;
 use quiver_model::field_index::{Stemmer, Stopwords, TextParams, TokenizerKind};
+use quiver_model::stop::{Stop, Stopped};
 
 use super::tokenizer::Tokenizer;
 
@@ -113,15 +114,27 @@ impl Bm25 {
 
     /// As [`Bm25::document`], with the number of the text's tokens.
     pub fn weigh_document(&self, text: &str) -> (SparseVector, usize) {
+        self.weigh_document_until(text, &Stop::new()).unwrap_or_default()
+    }
+
+    /// Like [`Bm25::weigh_document`], but can be stopped. The distinct tokens may take a hundred times the memory of the text.
+    pub fn weigh_document_until(&self, text: &str, stop: &Stop) -> Result<(SparseVector, usize), Stopped> {
+        stop.poll_before(Tokenizer::scratch_bytes(text))?;
         let (mut frequencies, mut length) = (BTreeMap::<String, u32>::new(), 0);
         for tokenizer in &self.tokenizers {
-            let mut tokens = tokenizer.document(text);
-            tokens.sort_unstable();
+            let (mut counts, mut count) = (BTreeMap::<String, u32>::new(), 0);
+            tokenizer.each_token(text, |token| {
+                count += 1;
+                if stop.poll().is_ok() {
+                    *counts.entry(token).or_default() += 1;
+                }
+            });
+            stop.poll()?;
             // A word that has the same stem in several languages counts once.
-            length = length.max(tokens.len());
-            for same in tokens.chunk_by_mut(|a, b| a == b) {
-                let frequency = frequencies.entry(std::mem::take(&mut same[0])).or_default();
-                *frequency = (*frequency).max(same.len() as u32);
+            length = length.max(count);
+            for (token, count) in std::mem::replace(&mut frequencies, counts) {
+                let frequency = frequencies.entry(token).or_default();
+                *frequency = count.max(*frequency);
             }
         }
         let norm = self.k * (1.0 - self.b + self.b * length as f64 / self.avg_len);
@@ -133,7 +146,7 @@ impl Bm25 {
                 (token_id(&token), (frequency * (self.k + 1.0) / (frequency + norm)) as f32)
             })
             .collect();
-        (SparseVector::new(weights.into_iter().collect()).unwrap_or_default(), length)
+        Ok((SparseVector::new(weights.into_iter().collect()).unwrap_or_default(), length))
     }
 
     /// Every distinct token of a query weighs 1.
@@ -143,9 +156,23 @@ impl Bm25 {
 
     /// As [`Bm25::query`], with the number of the query's tokens.
     pub fn weigh_query(&self, text: &str) -> (SparseVector, usize) {
-        let tokens: Vec<String> = self.tokenizers.iter().flat_map(|tokenizer| tokenizer.query(text)).collect();
-        let ids: BTreeSet<u32> = tokens.iter().map(|token| token_id(token)).collect();
-        (SparseVector::new(ids.into_iter().map(|id| (id, 1.0)).collect()).unwrap_or_default(), tokens.len())
+        self.weigh_query_until(text, &Stop::new()).unwrap_or_default()
+    }
+
+    /// Like [`Bm25::weigh_query`], but can be stopped.
+    pub fn weigh_query_until(&self, text: &str, stop: &Stop) -> Result<(SparseVector, usize), Stopped> {
+        stop.poll_before(Tokenizer::scratch_bytes(text))?;
+        let (mut ids, mut count) = (BTreeSet::new(), 0);
+        for tokenizer in &self.tokenizers {
+            tokenizer.each_query_token(text, |token| {
+                count += 1;
+                if stop.poll().is_ok() {
+                    ids.insert(token_id(&token));
+                }
+            });
+            stop.poll()?;
+        }
+        Ok((SparseVector::new(ids.into_iter().map(|id| (id, 1.0)).collect()).unwrap_or_default(), count))
     }
 }
 

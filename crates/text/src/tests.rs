@@ -539,3 +539,13 @@ proptest! {
         prop_assert!(query.values().iter().all(|weight| *weight == 1.0));
     }
 }
+
+#[test]
+fn a_text_that_is_normalized_in_parts_has_the_tokens_of_its_sentences() {
+    let tokenizer =
+        Tokenizer::of_index(&TextParams { tokenizer: Some(TokenizerKind::Multilingual), ..TextParams::default() });
+    let sentence = "ﷺ ﬁne 東京都 e\u{301}te\u{301} ¨x ";
+    let (text, times) = (sentence.repeat(5_000), |tokens: Vec<String>| vec![tokens; 5_000].concat());
+    assert!(tokenizer.document(&text) == times(tokenizer.document(sentence)));
+    assert!(tokenizer.query(&text) == times(tokenizer.query(sentence)));
+}

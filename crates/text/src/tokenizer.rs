@@ -15,6 +15,9 @@ use super::words::{self, identifier_parts, range_in};
 /// Characters of the longest indexed prefix: all prefixes of a word take memory by the square of their number.
 const PREFIX_LENGTH_MAX: usize = 128;
 
+/// A longer text is normalized in parts of about this size, because its compatibility form can be eleven times as long.
+const PART_BYTES: usize = 64 << 10;
+
 const ARABIC_ARTICLE: &str = "ال";
 
 /// What the tokens are for.
@@ -122,6 +125,11 @@ impl Tokenizer {
         self.kind == TokenizerKind::Multilingual
     }
 
+    /// Returns how much memory any tokenizer may need for a text, beside its tokens. A single word is copied several times, and can grow.
+    pub fn scratch_bytes(text: &str) -> usize {
+        text.len() * if text.is_ascii() { 4 } else { 48 }
+    }
+
     /// Returns a text in the Unicode form that is split into words.
     pub(super) fn normalized<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if self.is_multilingual() && !text.is_ascii() {
@@ -129,6 +137,27 @@ impl Tokenizer {
         } else {
             fold::composed(text)
         }
+    }
+
+    /// Passes the normalized text to `visit`, in parts that end between words.
+    fn each_part(&self, text: &str, mut visit: impl FnMut(&str)) {
+        if text.len() <= PART_BYTES || !self.is_multilingual() || text.is_ascii() {
+            return visit(&self.normalized(text));
+        }
+        let mut part = String::new();
+        for letter in text.nfkc() {
+            if letter == ' ' && part.len() >= PART_BYTES {
+                visit(&part);
+                part.clear();
+            }
+            part.push(letter);
+        }
+        visit(&part);
+    }
+
+    /// Passes the words of a text to `visit`, in order.
+    fn each_word(&self, text: &str, mut visit: impl FnMut(Word<'_>)) {
+        self.each_part(text, |part| self.split(part, &mut visit));
     }
 
     /// The tokens of a stored text, in order, repeated words repeated.
@@ -140,7 +169,7 @@ impl Tokenizer {
 
     /// Passes the tokens of [`Tokenizer::document`] to `visit`. Together they may take a hundred times the memory of the text.
     pub fn each_token(&self, text: &str, mut visit: impl FnMut(String)) {
-        self.scan(&self.normalized(text), |token, _| visit(token));
+        self.each_part(text, |part| self.scan(part, |token, _| visit(token)));
     }
 
     /// Passes the tokens of a normalized text to `visit`, each with the range of the bytes that it comes from.
@@ -169,13 +198,18 @@ impl Tokenizer {
     /// The tokens of a query, in order.
     pub fn query(&self, text: &str) -> Vec<String> {
         let mut tokens = Vec::new();
-        self.split(&self.normalized(text), |word| {
+        self.each_query_token(text, |token| tokens.push(token));
+        tokens
+    }
+
+    /// Passes the tokens of [`Tokenizer::query`] to `visit`.
+    pub fn each_query_token(&self, text: &str, mut visit: impl FnMut(String)) {
+        self.each_word(text, |word| {
             // Nearly every Arabic text has the article.
             if !word.is_article || self.purpose == Purpose::Log {
-                self.add_query_tokens(word.text, &mut tokens);
+                self.query_tokens_of(word.text, &mut visit);
             }
         });
-        tokens
     }
 
     /// Returns the words of a query that have tokens.
@@ -184,7 +218,7 @@ impl Tokenizer {
         if self.purpose == Purpose::Log {
             found.push(QueryWord { text: text.to_owned(), tokens: self.query(text) });
         } else {
-            self.split(&self.normalized(text), |Word { source, text, is_article }| {
+            self.each_word(text, |Word { source, text, is_article }| {
                 let tokens = if is_article { Vec::new() } else { self.query(source) };
                 let is_bare = self.has_article(source) && !self.has_article(&text) && self.query(&text) == tokens;
                 found.push(QueryWord { text: if is_bare { text.into_owned() } else { source.to_owned() }, tokens });
@@ -198,20 +232,20 @@ impl Tokenizer {
     pub fn has_article(&self, text: &str) -> bool {
         let mut has_article = false;
         if self.is_multilingual() && !text.is_ascii() {
-            self.split(&self.normalized(text), |word| has_article |= word.is_article);
+            self.each_word(text, |word| has_article |= word.is_article);
         }
         has_article
     }
 
-    fn add_query_tokens(&self, word: Cow<'_, str>, tokens: &mut Vec<String>) {
+    fn query_tokens_of(&self, word: Cow<'_, str>, visit: impl FnMut(String)) {
         // A stopword may be a prefix of another word.
         let Some(stem) = self.stem(word, self.kind != TokenizerKind::Prefix) else { return };
         match self.kind {
-            TokenizerKind::Prefix => tokens.extend(self.longest_prefix(&stem)),
+            TokenizerKind::Prefix => self.longest_prefix(&stem).into_iter().for_each(visit),
             TokenizerKind::Multilingual if words::is_unspaced(&stem) => {
-                tokens.extend(words::pairs(&stem).map(|pair| self.finished(pair.to_owned())));
+                words::pairs(&stem).map(|pair| self.finished(pair.to_owned())).for_each(visit);
             }
-            _ => tokens.extend(self.measured(stem).map(|token| self.finished(token))),
+            _ => self.measured(stem).into_iter().map(|token| self.finished(token)).for_each(visit),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Points are fetched some at a time, and their memory is counted before the next ones are fetched: a read that needs too much of
 //! it fails, instead of the process.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -204,6 +205,10 @@ impl ShardRead for Get {
     const WHAT: &'static str = "retrieving points";
     const KIND: ReadKind = ReadKind::Get;
     type Part = Vec<Record>;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.filter.as_deref().map(Cow::Borrowed)
+    }
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Vec<Record>, ReadError> {
         let mut records = Vec::with_capacity(self.ids.len());

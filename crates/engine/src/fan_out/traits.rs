@@ -1,5 +1,6 @@
 //! The traits that each kind of read implements: what one shard computes, and how the results of all shards are combined.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use quiver_control::ReadKind;
@@ -28,6 +29,11 @@ pub trait ShardRead: Serialize + DeserializeOwned + Send + Sync + 'static {
 
     /// Runs the read.
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Self::Part, ReadError>;
+
+    /// Returns the conditions that it evaluates, so that another node can reserve memory for them.
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        None
+    }
 
     /// Encodes reads for another node.
     fn encode(reads: &[Arc<Self>]) -> Vec<u8> {

@@ -1,6 +1,7 @@
 //! What queries have to know of a whole collection: IDF weights of sparse vectors, and the statistics of texts for BM25
 //! (docs/protocol.md, "IDF" and "Text queries").
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::resolve::{Core, Resolved};
 use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, Step};
+use crate::filter_memory::like_text_query;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, Forbidden, ReadOptions, Tenant};
 
@@ -152,6 +154,10 @@ impl ShardRead for CorpusCounts {
     const KIND: ReadKind = ReadKind::Corpus;
     type Part = (u64, Vec<u64>);
 
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.corpus.as_ref().map(Cow::Borrowed)
+    }
+
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Self::Part, ReadError> {
         let counts = shard.sparse_counts(&self.using, &self.indices, self.corpus.as_ref(), stop)?;
         Ok((counts.vectors, counts.having))
@@ -208,6 +214,10 @@ impl ShardRead for TextCounts {
     const WHAT: &'static str = "counting a corpus";
     const KIND: ReadKind = ReadKind::Texts;
     type Part = TextStats;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        Some(Cow::Owned(like_text_query(self.key.clone(), &self.query)))
+    }
 
     fn part(&self, shard: &Shard, _stop: &Stop) -> Result<TextStats, ReadError> {
         shard.text_stats(&self.key, &self.query)

@@ -1,5 +1,6 @@
 //! Reads that rank points of the shards, each for one level of a query.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -263,6 +264,10 @@ impl ShardRead for LevelRead {
     const WHAT: &'static str = "search";
     const KIND: ReadKind = ReadKind::Level;
     type Part = Part;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.core.filter.as_deref().map(Cow::Borrowed)
+    }
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Part, ReadError> {
         let core = &*self.core;

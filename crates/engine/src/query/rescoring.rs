@@ -1,17 +1,19 @@
 //! Scores what prefetches have found by a formula (docs/protocol.md, "Formulas"), on the shards that hold the points.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_model::formula::{Expression, Formula};
-use quiver_model::{Condition, PointId, PointVersion};
+use quiver_model::{Condition, Filter, PointId, PointVersion};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
 use super::formula::{Candidate, CompiledFormula, FormulaError, PrefetchScores, payload_keys};
 use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, PartOf, ShardRead};
+use crate::filter_memory::like_conditions;
 use crate::merge::ScoredHit;
 use crate::{Error, Tenant};
 
@@ -36,6 +38,10 @@ impl ShardRead for FormulaRead {
     const WHAT: &'static str = "rescoring by a formula";
     const KIND: ReadKind = ReadKind::Formula;
     type Part = Result<Vec<Rescored>, FormulaError>;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        Some(Cow::Owned(like_conditions(self.formula.expression.conditions())))
+    }
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Self::Part, ReadError> {
         if self.candidates.is_empty() {

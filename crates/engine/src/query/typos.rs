@@ -4,6 +4,7 @@
 //! collection has often are not looked up, which keeps the scores and the cost of well-spelled queries. Only the points that pass the filter of
 //! the query count, because a spelling that only others have would find nothing.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use quiver_control::ReadKind;
@@ -133,6 +134,10 @@ impl ShardRead for SpellingsRead {
     const WHAT: &'static str = "correcting typos";
     const KIND: ReadKind = ReadKind::Spellings;
     type Part = Vec<Spellings>;
+
+    fn conditions(&self) -> Option<Cow<'_, Filter>> {
+        self.corpus.as_ref().map(Cow::Borrowed)
+    }
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Vec<Spellings>, ReadError> {
         shard.spellings(&self.keys, &self.words, self.corpus.as_ref(), stop)

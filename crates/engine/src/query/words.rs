@@ -11,7 +11,7 @@ use quiver_model::{Filter, SparseVector, Vector};
 use quiver_text::{WordSearch, words_to_correct};
 
 use super::typos::Correction;
-use crate::checks::check_room_to_weigh;
+use crate::inference::within_budget;
 use crate::inference::{Pending, bm25_text, wrong_input};
 use crate::route::CollectionRoute;
 use crate::vector_models::options_for;
@@ -111,12 +111,11 @@ pub(super) fn word_searches(
 
 fn word_queries(collections: &[Arc<Collection>], using: &str, inference: &Inference) -> Result<Vec<WordQuery>, Error> {
     let text = bm25_text(&inference.input)?;
-    check_room_to_weigh(text)?;
     let query = |search: WordSearch| {
-        let (exact, token_count) = search.bm25.weigh_query(text);
+        let (exact, token_count) = within_budget(|stop| search.bm25.weigh_query_until(text, stop))?;
         let words = if search.fuzzy_fields.is_empty() { Vec::new() } else { words_to_correct(text) };
         let words = words.into_iter().map(|word| (word.to_owned(), search.bm25.query(word)));
-        WordQuery { words: words.filter(|(_, vector)| !vector.is_empty()).collect(), search, exact, token_count }
+        Ok(WordQuery { words: words.filter(|(_, vector)| !vector.is_empty()).collect(), search, exact, token_count })
     };
-    Ok(word_searches(collections, using, inference)?.into_iter().map(query).collect())
+    word_searches(collections, using, inference)?.into_iter().map(query).collect()
 }

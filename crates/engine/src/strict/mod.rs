@@ -37,8 +37,8 @@ use quiver_model::{
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{Concurrency, check_room_for_text, check_room_for_words};
 use crate::fan_out::ShardRead;
+use crate::filter_memory::{like_conditions, like_text_query};
 use crate::read::{ANY_REPLICA, Count};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, Reach, ReadOptions, Scope, Tenant};
@@ -169,13 +169,14 @@ impl Engine {
     fn admit_level(&self, route: &CollectionRoute, level: &QueryLevel) -> Result<(), Error> {
         self.admit_filter(route, level.filter.as_ref())?;
         if let Some(quiver_model::query::IdfCorpus::Filter(corpus)) = &level.options.idf {
-            check_room_for_words(Some(corpus), self.concurrency(route))?;
+            self.reserve_for_route(route, corpus)?;
         }
         match &level.ranking {
-            Ranking::Text { query, .. } => check_room_for_text(query, self.concurrency(route))?,
+            Ranking::Text { query, .. } if let Ok(key) = level.using.parse() => {
+                self.reserve_for_route(route, &like_text_query(key, query))?;
+            }
             Ranking::Formula(formula) => {
-                let must = formula.expression.conditions().into_iter().cloned().collect();
-                check_room_for_words(Some(&Filter { must, ..Filter::default() }), self.concurrency(route))?;
+                self.reserve_for_route(route, &like_conditions(formula.expression.conditions()))?;
             }
             _ => {}
         }
@@ -184,12 +185,12 @@ impl Engine {
 
     fn admit_filter(&self, route: &CollectionRoute, filter: Option<&Filter>) -> Result<(), Error> {
         self.note_filter(route, filter);
-        Ok(check_room_for_words(filter, self.concurrency(route))?)
+        filter.map_or(Ok(()), |filter| self.reserve_for_route(route, filter))
     }
 
-    fn concurrency(&self, route: &CollectionRoute) -> Concurrency {
-        let threads = self.search_thread_count();
-        Concurrency { shards: route.shards.len().min(threads), threads }
+    fn reserve_for_route(&self, route: &CollectionRoute, filter: &Filter) -> Result<(), Error> {
+        let mut collections = route.collections().iter();
+        Ok(collections.try_for_each(|one| self.reserve_for_read((&one.config, route.shards.len()), filter))?)
     }
 
     /// Takes what a read costs from the rate limits.

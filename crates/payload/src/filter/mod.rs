@@ -12,15 +12,16 @@
 //! What it deliberately does not do: use field indexes, which give the same results faster.
 
 mod logged;
+mod memory;
 mod value;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
 
 pub use self::logged::{for_log, rewrite_for_log};
+pub use self::memory::{FilterUse, is_small, working_bytes};
 pub use self::value::ValueTest;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
@@ -200,12 +201,14 @@ pub fn payload_keys(filter: &Filter) -> BTreeSet<&str> {
     keys
 }
 
+/// Iterates over the conditions in all clauses of a filter, without entering them.
+fn clauses(filter: &Filter) -> impl Iterator<Item = &Condition> {
+    let min_should = filter.min_should.iter().flat_map(|min_should| &min_should.conditions);
+    filter.must.iter().chain(&filter.should).chain(&filter.must_not).chain(min_should)
+}
+
 /// Iterates over the conditions on the point itself. It enters inner filters, but not `nested` conditions.
 pub fn point_conditions(filter: &Filter) -> impl Iterator<Item = &Condition> {
-    fn clauses(filter: &Filter) -> impl Iterator<Item = &Condition> {
-        let min_should = filter.min_should.iter().flat_map(|min_should| &min_should.conditions);
-        filter.must.iter().chain(&filter.should).chain(&filter.must_not).chain(min_should)
-    }
     let (mut current, mut inner) = (clauses(filter), Vec::<&Filter>::new());
     std::iter::from_fn(move || {
         loop {
@@ -223,31 +226,6 @@ pub fn has_text_conditions(filter: &Filter) -> bool {
     any_predicate(filter, &|predicate| {
         matches!(predicate, Predicate::Match(Match::Text(_) | Match::TextAny(_) | Match::Phrase(_)))
     }) || has_fuzzy_conditions(filter)
-}
-
-/// Returns an upper bound for the number of words in the full-text conditions, at any depth.
-pub fn word_count(filter: &Filter) -> usize {
-    let count = Cell::new(0);
-    any_predicate(filter, &|predicate| {
-        if let Predicate::Match(
-            Match::Text(text)
-            | Match::TextAny(text)
-            | Match::Phrase(text)
-            | Match::FuzzyText(text)
-            | Match::FuzzyTextAny(text),
-        ) = predicate
-        {
-            count.update(|count| count + text_word_count(text));
-        }
-        false
-    });
-    count.get()
-}
-
-/// Returns about how many words a tokenizer finds in a text.
-pub fn text_word_count(text: &str) -> usize {
-    // In some scripts, each letter is a word.
-    text.split(|letter: char| !letter.is_alphanumeric() || letter >= '\u{E00}').count()
 }
 
 /// Whether some condition, at any depth, tolerates typos.
@@ -275,13 +253,10 @@ fn any_predicate(filter: &Filter, is_so: &dyn Fn(&Predicate) -> bool) -> bool {
 
 /// Whether `is_so` holds for some condition, at any depth, that has no filter inside.
 fn any_leaf(filter: &Filter, is_so: &dyn Fn(&Condition) -> bool) -> bool {
-    let min_should = filter.min_should.iter().flat_map(|min_should| &min_should.conditions);
-    filter.must.iter().chain(&filter.should).chain(&filter.must_not).chain(min_should).any(
-        |condition| match condition {
-            Condition::Nested { filter, .. } | Condition::Filter(filter) => any_leaf(filter, is_so),
-            leaf => is_so(leaf),
-        },
-    )
+    clauses(filter).any(|condition| match condition {
+        Condition::Nested { filter, .. } | Condition::Filter(filter) => any_leaf(filter, is_so),
+        leaf => is_so(leaf),
+    })
 }
 
 /// What conditions are evaluated on: a point, or an object inside a point's payload.
@@ -467,7 +442,7 @@ impl<'a> FieldTest<'a> {
             EffectivePredicates::Empty(want) => FieldTest::Empty(want),
             EffectivePredicates::Null(want) => FieldTest::Null(want),
             EffectivePredicates::Any(predicates) => {
-                let (mut tests, mut spread) = (Vec::new(), Vec::new());
+                let (mut tests, mut spread) = (Vec::with_capacity(predicates.len()), Vec::new());
                 for predicate in predicates {
                     match (ValueTest::new(predicate, text_index), spread_words(predicate, text_index)) {
                         (Some(test), Some(words)) => spread.push(FieldTest::Spread(test, words)),

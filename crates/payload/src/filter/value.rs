@@ -121,7 +121,8 @@ impl<'a> ValueTest<'a> {
             }
         }
         if !integers.is_empty() {
-            joined.push(ValueTest::integer_in(&integers));
+            integers.sort_unstable();
+            joined.push(ValueTest::IntegerIn(integers));
         }
         if !keywords.is_empty() {
             keywords.sort_unstable();

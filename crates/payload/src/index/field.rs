@@ -553,7 +553,7 @@ impl FieldIndex {
         let with_same_words = |texts: &[String]| {
             // Equal texts have equal tokens; the payload excludes other texts.
             let of_one = |text: &String| {
-                let tokens = self.document_tokens(text);
+                let tokens = self.document_tokens(first_words(text));
                 if tokens.is_empty() { &self.indexed & within } else { words.with_all(&tokens, within, meter) }
             };
             let unsure = meter.lookups(texts).map(of_one).fold(RoaringBitmap::new(), |found, slots| found | slots);
@@ -753,6 +753,15 @@ impl FieldIndex {
         };
         let sets = self.lengths.values().chain([&self.nulls, &self.others, &self.indexed]);
         kind + sets.map(Usage::of_set).sum()
+    }
+}
+
+/// Returns the whole words at the beginning of a text. They narrow down the equal texts well enough, and their tokens take little memory.
+fn first_words(text: &str) -> &str {
+    const BYTES_MAX: usize = 16 << 10;
+    match text.split_at(text.floor_char_boundary(BYTES_MAX)) {
+        (all, "") => all,
+        (beginning, _) => beginning.rsplit_once(' ').unwrap_or_default().0,
     }
 }
 
