@@ -103,7 +103,7 @@ BODIES = {
     "prefixes of a phrase": lambda: ("POST", "/count", on_prefixes({"phrase": long_words(50_000)})),
     "prefixes of a phrase in a write": lambda: ("POST", "/delete", on_prefixes({"phrase": long_words(50_000)})),
     "words with typos": lambda: ("POST", "/count", {"filter": {"should": [FUZZY] * 25_000}}),
-    "words of a write under a long key": lambda: ("POST", "/delete", {"filter": {"must": {"key": LONG_KEY, "match": {"text": words(9_000)}}}}),
+    "words under a long key": lambda: ("POST", "/delete", {"filter": {"must": {"key": LONG_KEY, "match": {"text": words(9_000)}}}}),
     "words of an IDF corpus": lambda: (
         "POST",
         "/query",
