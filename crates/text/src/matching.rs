@@ -3,7 +3,7 @@
 //! Without a text index, a word is a run of letters and digits in any case. In scripts without spaces, it is any part of a run.
 
 use std::borrow::Cow;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 use super::words::range_in;
@@ -24,9 +24,8 @@ pub struct Words {
 
 impl Words {
     pub fn of_query(text: &str) -> Words {
-        let mut words = lowercase_words(text);
-        words.sort_unstable();
-        words.dedup();
+        let mut words = BTreeSet::new();
+        runs(&composed(text)).for_each(|run| _ = words.insert(run.to_lowercase()));
         let (unspaced, spaced) = words.into_iter().partition(|word| is_unspaced(word));
         Words { spaced, unspaced }
     }

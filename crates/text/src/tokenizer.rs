@@ -127,7 +127,10 @@ impl Tokenizer {
 
     /// Returns how much memory any tokenizer may need for a text, beside its tokens. A single word is copied several times, and can grow.
     pub fn scratch_bytes(text: &str) -> usize {
-        text.len() * if text.is_ascii() { 4 } else { 48 }
+        let longest =
+            if text.len() <= 1_024 { Some(text.len()) } else { text.split_ascii_whitespace().map(str::len).max() };
+        let longest = longest.unwrap_or(0);
+        if text.is_ascii() { 4 * longest } else { 3 * text.len() + 45 * longest }
     }
 
     /// Returns a text in the Unicode form that is split into words.
@@ -146,7 +149,7 @@ impl Tokenizer {
         }
         let mut part = String::new();
         for letter in text.nfkc() {
-            if letter == ' ' && part.len() >= PART_BYTES {
+            if letter.is_ascii_whitespace() && part.len() >= PART_BYTES {
                 visit(&part);
                 part.clear();
             }
@@ -212,13 +215,25 @@ impl Tokenizer {
         });
     }
 
-    /// Returns the words of a query that have tokens.
+    /// Returns each token of a query once.
+    pub fn distinct_query_tokens(&self, text: &str) -> HashSet<String> {
+        let mut tokens = HashSet::new();
+        self.each_query_token(text, |token| _ = tokens.insert(token));
+        tokens
+    }
+
+    /// Returns the words of a query that have tokens. Of a very long query, repeated words are dropped, and the order is lost.
     pub fn query_words(&self, text: &str) -> Vec<QueryWord> {
-        let mut found = Vec::new();
+        let (mut found, mut count_max) = (Vec::<QueryWord>::new(), 4_096);
         if self.purpose == Purpose::Log {
-            found.push(QueryWord { text: text.to_owned(), tokens: self.query(text) });
+            found.push(QueryWord { text: text.to_owned(), tokens: Vec::from_iter(self.distinct_query_tokens(text)) });
         } else {
             self.each_word(text, |Word { source, text, is_article }| {
+                if found.len() >= count_max {
+                    found.sort_unstable_by(|a, b| a.text.cmp(&b.text));
+                    found.dedup_by(|a, b| (&a.text, &a.tokens) == (&b.text, &b.tokens));
+                    count_max = count_max.max(2 * found.len());
+                }
                 let tokens = if is_article { Vec::new() } else { self.query(source) };
                 let is_bare = self.has_article(source) && !self.has_article(&text) && self.query(&text) == tokens;
                 found.push(QueryWord { text: if is_bare { text.into_owned() } else { source.to_owned() }, tokens });

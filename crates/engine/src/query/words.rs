@@ -11,8 +11,7 @@ use quiver_model::{Filter, SparseVector, Vector};
 use quiver_text::{WordSearch, words_to_correct};
 
 use super::typos::Correction;
-use crate::inference::within_budget;
-use crate::inference::{Pending, bm25_text, wrong_input};
+use crate::inference::{Pending, bm25_text, within_budget, wrong_input};
 use crate::route::CollectionRoute;
 use crate::vector_models::options_for;
 use crate::{Engine, Error, ReadOptions};

@@ -170,6 +170,9 @@ mod tests {
         static HELD: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
     }
 
+    /// The first words of a long text may take this much.
+    const FIXED_BYTES: usize = 2 << 20;
+
     struct PeakAllocator;
 
     #[global_allocator]
@@ -208,8 +211,6 @@ mod tests {
     /// Evaluates the conditions on a payload, and by an index if there is one. Several are also tried as alternatives. It describes the
     /// evaluations that took too much.
     fn overruns(conditions: &[Condition], key: &Path, kind: Option<FieldIndexKind>, usage: FilterUse) -> Vec<String> {
-        /// A value on a text index may take this much, however long it is.
-        const FIXED_BYTES: usize = 2 << 20;
         let payload = Payload([(key.first.clone(), "q a1 東京".into())].into_iter().collect());
         let spec = kind.map(|kind| Arc::new(FieldSpec::new(key.clone(), kind)));
         let mut index = spec.clone().map(|spec| FieldIndex::new(spec, Placement::default()));
@@ -270,6 +271,32 @@ mod tests {
             }
         }
         assert!(found.is_empty(), "{found:#?}");
+    }
+
+    /// Earlier releases have logged such filters without reserving their memory.
+    #[test]
+    fn repeated_words_and_a_phrase_that_no_text_can_contain_take_little() {
+        let (key, text): (Path, _) = ("t".parse().unwrap(), "abc de ".repeat(100_000));
+        let payload = Payload([("t".to_owned(), "abc de".into())].into_iter().collect());
+        let point = PointView { id: &PointId::Num(1), payload: &payload, has_vector: &|_| true };
+        let tokenizer = Some(TokenizerKind::Prefix);
+        let params = TextParams { tokenizer, phrase_matching: Some(true), ..TextParams::default() };
+        let spec = Arc::new(FieldSpec::of_log(key.clone(), params.clone()));
+        let mut index =
+            FieldIndex::new(Arc::new(FieldSpec::new(key.clone(), FieldIndexKind::Text(params))), Placement::default());
+        index.put(Slot(0), index.spec().select(&payload));
+        for (operand, is_match) in
+            [(Match::Text(text.clone()), true), (Match::TextAny(text.clone()), true), (Match::Phrase(text), false)]
+        {
+            let filter = Filter { must: vec![field(&key, operand.clone())], ..Filter::default() };
+            HELD.set((0, 0));
+            for texts in [TextFields::default(), TextFields::new([Arc::clone(&spec)])] {
+                assert_eq!(CompiledFilter::with_texts(&filter, &texts).matches(&point), is_match);
+            }
+            let answer = index.passing(&Predicate::Match(operand), &RoaringBitmap::from([0]), &|_| unreachable!());
+            assert_eq!((answer.sure.contains(0), answer.unsure.contains(0)), (is_match, !is_match));
+            assert!(HELD.get().1 < FIXED_BYTES as isize, "{:?}", HELD.get());
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //! What it deliberately does not do: use field indexes, which give the same results faster.
 
 mod logged;
+mod long_phrase;
 mod memory;
 mod value;
 
@@ -21,6 +22,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 pub use self::logged::{for_log, rewrite_for_log};
+pub(crate) use self::long_phrase::LONG_TEXT_BYTES;
+use self::long_phrase::LongPhrase;
 pub use self::memory::{FilterUse, is_small, working_bytes};
 pub use self::value::ValueTest;
 use quiver_model::collection::Expiry;
@@ -424,6 +427,8 @@ enum FieldTest<'a> {
     Some(Vec<ValueTest<'a>>),
     /// Each of these words of the test occurs in some element.
     Spread(ValueTest<'a>, Vec<QueryWord>),
+    /// Some element has this phrase.
+    LongPhrase(Box<LongPhrase<'a>>),
     /// One of these holds.
     Either(Vec<FieldTest<'a>>),
 }
@@ -442,18 +447,22 @@ impl<'a> FieldTest<'a> {
             EffectivePredicates::Empty(want) => FieldTest::Empty(want),
             EffectivePredicates::Null(want) => FieldTest::Null(want),
             EffectivePredicates::Any(predicates) => {
-                let (mut tests, mut spread) = (Vec::with_capacity(predicates.len()), Vec::new());
+                let (mut tests, mut others) = (Vec::with_capacity(predicates.len()), Vec::new());
                 for predicate in predicates {
+                    if let Some(phrase) = LongPhrase::of(predicate, text_index) {
+                        others.push(FieldTest::LongPhrase(phrase));
+                        continue;
+                    }
                     match (ValueTest::new(predicate, text_index), spread_words(predicate, text_index)) {
-                        (Some(test), Some(words)) => spread.push(FieldTest::Spread(test, words)),
+                        (Some(test), Some(words)) => others.push(FieldTest::Spread(test, words)),
                         (test, _) => tests.extend(test),
                     }
                 }
-                if spread.is_empty() {
+                if others.is_empty() {
                     return FieldTest::Some(tests);
                 }
-                spread.push(FieldTest::Some(tests));
-                FieldTest::Either(spread)
+                others.push(FieldTest::Some(tests));
+                FieldTest::Either(others)
             }
         }
     }
@@ -486,6 +495,9 @@ impl<'a> FieldTest<'a> {
                 };
                 any(&mut |value| value.any_value(|element| element.leaf().as_str().is_some_and(&mut completes)))
             }
+            FieldTest::LongPhrase(phrase) => any(&mut |value| {
+                value.any_value(|element| element.leaf().as_str().is_some_and(|text| phrase.is_in(text)))
+            }),
             FieldTest::Either(tests) => tests.iter().any(|test| test.holds(key, subject)),
         }
     }

@@ -113,3 +113,17 @@ fn a_condition_in_the_log_keeps_the_meaning_that_it_has_for_all_releases() {
         assert_eq!(selects(&filter, Some(of_log(&index)), &texts), in_log, "{filter:?}");
     }
 }
+
+#[test]
+fn a_long_phrase_is_found_in_a_text_that_has_no_other_words() {
+    let phrase = Vec::from_iter((0..4_000).map(|n| format!("w{n}"))).join(" ");
+    assert!(phrase.len() > LONG_TEXT_BYTES);
+    let params =
+        TextParams { tokenizer: Some(TokenizerKind::Prefix), phrase_matching: Some(true), ..TextParams::default() };
+    let (filter, longer, changed) =
+        (requiring(Match::Phrase(phrase.clone())), format!("a {phrase} b"), phrase.replace("w77 ", "a b "));
+    for index in [None, Some(of_request(&params)), Some(of_request(&TextParams::default()))] {
+        let found = [&phrase, &longer, &changed].map(|text| selects(&filter, index.clone(), &["short", text]));
+        assert_eq!(found, [true, true, false]);
+    }
+}

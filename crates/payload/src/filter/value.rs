@@ -73,11 +73,11 @@ impl<'a> ValueTest<'a> {
             Match::ExceptInteger(list) => ValueTest::NotNullAndNot(Box::new(ValueTest::integer_in(list))),
             Match::ExceptKeyword(list) => ValueTest::NotNullAndNot(Box::new(ValueTest::keyword_in(list))),
             Match::Text(query) => match indexed {
-                Some((spec, tokenizer)) => ValueTest::AllTokens(spec, tokenizer.query(query).into_iter().collect()),
+                Some((spec, tokenizer)) => ValueTest::AllTokens(spec, tokenizer.distinct_query_tokens(query)),
                 None => ValueTest::AllWords(Words::of_query(query)),
             },
             Match::TextAny(query) => match indexed {
-                Some((spec, tokenizer)) => ValueTest::SomeToken(spec, tokenizer.query(query).into_iter().collect()),
+                Some((spec, tokenizer)) => ValueTest::SomeToken(spec, tokenizer.distinct_query_tokens(query)),
                 None => ValueTest::SomeWord(Words::of_query(query)),
             },
             Match::Phrase(query) => match indexed.filter(|(spec, _)| spec.has_phrases()) {
@@ -99,12 +99,16 @@ impl<'a> ValueTest<'a> {
     fn integer_in(list: &[i64]) -> ValueTest<'a> {
         let mut sorted = list.to_vec();
         sorted.sort_unstable();
+        sorted.dedup();
+        sorted.shrink_to_fit();
         ValueTest::IntegerIn(sorted)
     }
 
     fn keyword_in(list: &'a [String]) -> ValueTest<'a> {
         let mut sorted: Vec<&str> = list.iter().map(String::as_str).collect();
         sorted.sort_unstable();
+        sorted.dedup();
+        sorted.shrink_to_fit();
         ValueTest::KeywordIn(sorted)
     }
 

@@ -21,6 +21,7 @@ use super::meter::Meter;
 use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues, Values, is_plain};
 use super::token_index::{Bm25Scoring, TextStats, TokenIndex};
+use crate::filter::LONG_TEXT_BYTES;
 use quiver_text::FuzzyWord;
 
 /// A field index of one shard.
@@ -576,6 +577,9 @@ impl FieldIndex {
             Predicate::Match(Match::FuzzyTextAny(query)) => {
                 Answer::sure(words.with_similar(self.query_tokens(query), false, within, meter))
             }
+            Predicate::Match(Match::Phrase(query)) if self.spec.has_phrases() && query.len() > LONG_TEXT_BYTES => {
+                with_same_words(std::slice::from_ref(query))
+            }
             Predicate::Match(Match::Phrase(query)) if self.spec.has_phrases() => {
                 Answer::sure(words.with_phrase(&self.document_tokens(query), within, meter))
             }
@@ -590,7 +594,7 @@ impl FieldIndex {
     }
 
     fn query_tokens(&self, text: &str) -> Vec<String> {
-        self.spec.tokenizer().map(|tokenizer| tokenizer.query(text)).unwrap_or_default()
+        self.spec.tokenizer().into_iter().flat_map(|tokenizer| tokenizer.distinct_query_tokens(text)).collect()
     }
 
     fn document_tokens(&self, text: &str) -> Vec<String> {
@@ -668,7 +672,6 @@ impl FieldIndex {
         let words = self.scoring_words()?;
         let mut tokens = self.query_tokens(query);
         tokens.sort_unstable();
-        tokens.dedup();
         Some(words.stats(&tokens))
     }
 
@@ -756,10 +759,9 @@ impl FieldIndex {
     }
 }
 
-/// Returns the whole words at the beginning of a text. They narrow down the equal texts well enough, and their tokens take little memory.
+/// Returns the whole words at the beginning of a text. They narrow down the candidates well enough, and their tokens take little memory.
 fn first_words(text: &str) -> &str {
-    const BYTES_MAX: usize = 16 << 10;
-    match text.split_at(text.floor_char_boundary(BYTES_MAX)) {
+    match text.split_at(text.floor_char_boundary(LONG_TEXT_BYTES)) {
         (all, "") => all,
         (beginning, _) => beginning.rsplit_once(' ').unwrap_or_default().0,
     }

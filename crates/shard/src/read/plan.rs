@@ -5,6 +5,7 @@
 //! is evaluated on the payloads, so that every point is checked with one version of its payload. Without any index, the
 //! difference is everything, and all payloads are scanned, unless their signatures rule out most of them (`required_values`).
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quiver_core::index::{Column, Stop, Stopped};
@@ -547,7 +548,7 @@ pub(super) fn field_bounds<'f>(
 }
 
 fn passing(index: &FieldIndex, predicate: &Predicate, within: &RoaringBitmap, stop: &Stop) -> Result<Answer, Stopped> {
-    let test = ValueTest::new(predicate, Some(index.spec()));
+    let test = LazyCell::new(|| ValueTest::new(predicate, Some(index.spec())));
     index.passing_until(predicate, within, &|text| test.as_ref().is_some_and(|test| test.passes_text(text)), stop)
 }
 
