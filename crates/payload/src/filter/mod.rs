@@ -16,7 +16,7 @@ mod long_phrase;
 mod memory;
 mod value;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -332,7 +332,7 @@ impl<'a> Clauses<'a> {
             conditions.iter().map(|condition| Check::new(condition, scope)).collect()
         };
         Clauses {
-            must: checks(&filter.must),
+            must: requirements(checks(&filter.must)),
             should: alternatives(&filter.should, scope),
             must_not: alternatives(&filter.must_not, scope),
             min_should: filter.min_should.as_ref().map(|clause| (checks(&clause.conditions), clause.min_count)),
@@ -348,6 +348,18 @@ impl<'a> Clauses<'a> {
                 checks.iter().filter(|check| holds(check)).take(*min_count).count() == *min_count
             })
     }
+}
+
+/// Joins neighbors that each require words in the same indexed field, so that its texts are split once instead of once for each. A log
+/// entry has such a condition for every word of a query.
+fn requirements(mut checks: Vec<Check<'_>>) -> Vec<Check<'_>> {
+    checks.dedup_by(|next, last| match (next, last) {
+        (Check::Field { key, test }, Check::Field { key: last_key, test: last }) if key == last_key => {
+            last.absorb(test)
+        }
+        _ => false,
+    });
+    checks
 }
 
 /// Checks of which one holds if one of `conditions` does. Those of a field's elements become one: there may be a million, each
@@ -465,6 +477,27 @@ impl<'a> FieldTest<'a> {
                 FieldTest::Either(others)
             }
         }
+    }
+
+    /// Returns the tokens that one element must have, if that is all that this tests.
+    fn required_tokens(&self) -> Option<(&'a FieldSpec, &HashSet<String>)> {
+        let FieldTest::Some(tests) = self else { return None };
+        let [ValueTest::AllTokens(spec, tokens)] = tests.as_slice() else { return None };
+        (!tokens.is_empty()).then_some((*spec, tokens))
+    }
+
+    /// Lets this test also require what `other` does, if both only require tokens. It returns whether it has done so.
+    fn absorb(&mut self, other: &FieldTest<'a>) -> bool {
+        let word =
+            |tokens: &HashSet<String>| QueryWord { text: String::new(), tokens: tokens.iter().cloned().collect() };
+        let Some((_, more)) = other.required_tokens() else { return false };
+        if let Some((spec, tokens)) = self.required_tokens() {
+            *self = FieldTest::Spread(ValueTest::AllTokens(spec, tokens.clone()), vec![word(tokens)]);
+        }
+        let FieldTest::Spread(ValueTest::AllTokens(_, all), words) = self else { return false };
+        all.extend(more.iter().cloned());
+        words.push(word(more));
+        true
     }
 
     fn holds<'s, N: Node<'s>>(&self, key: &Path, subject: &Subject<'s, N>) -> bool {

@@ -127,3 +127,14 @@ fn a_long_phrase_is_found_in_a_text_that_has_no_other_words() {
         assert_eq!(found, [true, true, false]);
     }
 }
+
+#[test]
+fn the_words_of_a_logged_condition_are_tested_together() {
+    let texts = TextFields::new([of_request(&TextParams::default())]);
+    let logged = for_log(&requiring(Match::Text("a b c".to_owned())), &texts).unwrap();
+    let [Condition::Filter(field)] = logged.must.as_slice() else { panic!() };
+    let [Condition::Filter(words)] = field.should.as_slice() else { panic!() };
+    assert_eq!((words.must.len(), CompiledFilter::with_texts(words, &texts).clauses.must.len()), (3, 1));
+    let index = Some(of_log(&TextParams::default()));
+    assert!(selects(&logged, index.clone(), &["c", "b a"]) && !selects(&logged, index, &["c", "a"]));
+}

@@ -112,7 +112,8 @@ impl<'a> ValueTest<'a> {
         ValueTest::KeywordIn(sorted)
     }
 
-    /// Tests of which a value passes one if it passes one of `tests`. Those of integers become one, and so do those of keywords.
+    /// Tests of which a value passes one if it passes one of `tests`. Those of integers become one, and so do those of keywords and
+    /// neighbors that look for any of some tokens.
     pub(super) fn joined(tests: Vec<ValueTest<'a>>) -> Vec<ValueTest<'a>> {
         let (mut integers, mut keywords, mut joined) = (Vec::new(), Vec::new(), Vec::new());
         for test in tests {
@@ -121,6 +122,9 @@ impl<'a> ValueTest<'a> {
                 ValueTest::IntegerIn(sorted) => integers.extend(sorted),
                 ValueTest::Keyword(operand) => keywords.push(operand),
                 ValueTest::KeywordIn(sorted) => keywords.extend(sorted),
+                ValueTest::SomeToken(_, more) if let Some(ValueTest::SomeToken(_, tokens)) = joined.last_mut() => {
+                    tokens.extend(more);
+                }
                 other => joined.push(other),
             }
         }
