@@ -29,7 +29,9 @@ use crate::pb::answer::Outcome;
 use crate::pb::gate_client::GateClient;
 use crate::pb::peer_client::PeerClient;
 use crate::server::{JoinRequest, JoinResponse};
-use crate::{ANSWER_BYTES_MAX, Credentials, CredentialsInterceptor, REQUEST_BYTES_MAX, kind_to_pb, pb, transfer};
+use crate::{
+    ANSWER_BYTES_MAX, Credentials, CredentialsInterceptor, REQUEST_BYTES_MAX, kind_to_pb, pb, proposals, transfer,
+};
 
 /// An idle connection is pinged at this interval, and closed if the ping times out.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -569,13 +571,20 @@ impl Transport for PeerClients {
                 | MessageKind::Lease
                 | MessageKind::ReadIndex => timeout(within, heartbeat(&connections, question)).await,
                 _ => {
-                    let put = |mut client: Client| async move { client.put(question).await };
+                    let (bytes, mut request) = (question.body.len(), tonic::Request::new(question));
+                    if kind == MessageKind::Propose {
+                        proposals::announce(&mut request, bytes);
+                    }
+                    let put = |mut client: Client| async move { client.put(request).await };
                     timeout(within, connections.log.call(put))
                         .await
                         .map(|answer| answer.map(tonic::Response::into_inner))
                 }
             };
-            from_answer(node, answer.map_err(|_| late(node, within))?)
+            match answer.map_err(|_| late(node, within))? {
+                Err(status) if proposals::is_refusal(&status) => Ok(quiver_raft::overload_response(shard)),
+                answer => from_answer(node, answer),
+            }
         }
         .boxed()
     }

@@ -20,6 +20,7 @@ mod admitted;
 mod client;
 mod exchange;
 mod locations;
+mod proposals;
 mod server;
 #[cfg(test)]
 mod tests;

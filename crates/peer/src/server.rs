@@ -36,7 +36,7 @@ use crate::pb::peer_server::{Peer, PeerServer};
 use crate::transfer::Inbox;
 use crate::{
     ANSWER_BYTES_MAX, CLUSTER_HEADER, Credentials, KEY_HEADER, REQUEST_BYTES_MAX, exchange, kind_from_pb, locations,
-    pb, unsent,
+    pb, proposals, unsent,
 };
 
 /// As in the client.
@@ -257,11 +257,11 @@ where
         stop.await;
         drop(while_serving);
     };
-    let rpc = PeerRpc { node, host, inbox: Arc::new(Inbox::new(SNAPSHOT_SILENCE_MAX)), serving };
+    let rpc = PeerRpc { node, host: Arc::clone(&host), inbox: Arc::new(Inbox::new(SNAPSHOT_SILENCE_MAX)), serving };
     let server =
         PeerServer::new(rpc).max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(ANSWER_BYTES_MAX);
     let gate = gate(join_handler, credentials.clone());
-    let checked = move |request: Request<()>| check_cluster(&credentials, request);
+    let checked = move |request: Request<()>| proposals::admit(check_cluster(&credentials, request)?, || host.budget());
     let server = InterceptedService::new(server, checked);
     Server::builder()
         .initial_stream_window_size(WINDOW_BYTES)
@@ -425,7 +425,11 @@ impl Peer for PeerRpc {
 
     async fn put(&self, request: Request<pb::Question>) -> Result<Response<pb::Answer>, Status> {
         // In its own task: a request that has begun is completed even if the caller goes away.
-        let answering = task::spawn(answer(Arc::clone(&self.node), request.into_inner()));
+        let (node, account) = (Arc::clone(&self.node), request.extensions().get::<Account>().cloned());
+        let answering = task::spawn(async move {
+            let _account = account;
+            answer(node, request.into_inner()).await
+        });
         answering.await.map(Response::new).map_err(|error| Status::unknown(error.to_string()))
     }
 

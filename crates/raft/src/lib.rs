@@ -70,7 +70,7 @@ pub use remote::{LeaderHint, MemberList, RemoteGroup};
 pub use requests::AnswerError;
 pub use restore::{LogEnds, restore_groups};
 pub use transport::{Message, MessageKind, Peer, PendingAnswer, SnapshotFiles, Transport, TransportError};
-pub use wire::Change;
+pub use wire::{Change, overload_response};
 
 use std::borrow::Cow;
 use std::sync::Arc;

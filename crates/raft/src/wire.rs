@@ -249,3 +249,8 @@ pub(crate) fn encode_command_response(outcome: Result<CommandResponse, ProposeEr
     let answer: Answer<CommandResponse> = outcome.map_err(RemoteError::from);
     encode(&answer)
 }
+
+/// Returns the response to a proposal that the leader's node has no room to receive.
+pub fn overload_response(shard: ShardId) -> Vec<u8> {
+    encode_command_response(Err(ProposeError::QueueFull { shard })).unwrap_or_default()
+}
