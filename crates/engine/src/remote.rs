@@ -325,14 +325,15 @@ impl Engine {
         if shard.has_expiry() {
             self.control.prepare_read_time().await;
         }
-        let now = self.control.read_time();
+        let (now, request_bytes) = (self.control.read_time(), quiver_meter::measured_bytes());
         let jobs = reads.into_iter().zip(known).enumerate().map(|(number, (read, known))| {
             let (shard, is_told) = (Arc::clone(&shard), number < STAGES_MAX);
             move |stop: &Stop| {
                 let made = known.map_or_else(|| make_part(&*read, is_told, &shard, now, stop), Ok);
                 let made = made.map_err(|error| from_read(error, A::WHAT))?;
                 // Otherwise many reads could fill the budget, and none of them would have room to encode its response.
-                Ok(quiver_meter::keep_room_for_copies().map(|()| made)?)
+                let copies = 2 * quiver_meter::measured_bytes().saturating_sub(request_bytes);
+                Ok(quiver_meter::expect(copies, copies).map(|()| made)?)
             }
         });
         let (pool, jobs): (_, Vec<_>) = (&self.shared.pool, jobs.collect());

@@ -135,6 +135,11 @@ impl Account {
         self.0.state.lock().bytes()
     }
 
+    pub(crate) fn measured_bytes(&self) -> u64 {
+        self.take_counts();
+        self.0.state.lock().measured
+    }
+
     /// Returns whether it holds so little that it is never refused.
     pub fn is_small(&self) -> bool {
         self.0.state.lock().bytes() <= SMALL_BYTES

@@ -43,6 +43,11 @@ pub fn current() -> Option<Account> {
     CURRENT.with_borrow(Clone::clone)
 }
 
+/// Returns what the current request has allocated and not freed.
+pub fn measured_bytes() -> u64 {
+    CURRENT.with_borrow(|current| current.as_ref().map_or(0, Account::measured_bytes))
+}
+
 /// Prepares work for another thread, so that it is charged to the account of this one.
 pub fn carried<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let account = current();

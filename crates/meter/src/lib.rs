@@ -18,8 +18,8 @@ pub use account::Account;
 pub use allocator::{CountingAllocator, is_due};
 pub use budget::{Budget, Collector, InTransit, Refusal};
 pub use current::{
-    adopt, carried, check, check_room_for, check_room_for_copy, current, disown, expect, keep_room_for_copies, poll,
-    uncharged,
+    adopt, carried, check, check_room_for, check_room_for_copy, current, disown, expect, keep_room_for_copies,
+    measured_bytes, poll, uncharged,
 };
 
 #[cfg(test)]
