@@ -10,7 +10,7 @@
 //! What it deliberately does not do: survive a restart of its node. Points that were copied before stay.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quiver_control::Overload;
 use quiver_engine::read::{LINEARIZABLE, Scroll};
@@ -27,6 +27,7 @@ use crate::{Admin, EngineError, Error};
 
 /// Points per page that is read and written. Pages become shorter if one does not fit into the memory.
 const PAGE_POINTS_MAX: usize = 256;
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// Concurrent copies on one node: each writes as fast as it can.
 pub(crate) const COPIES_MAX: usize = 4;
 
@@ -106,6 +107,10 @@ impl Admin {
                     if limit > 1 =>
                 {
                     limit /= 4
+                }
+                // Other requests hold the memory for now.
+                Err(Error::Engine(EngineError::Overloaded(Overload::Requests | Overload::Answers))) => {
+                    tokio::time::sleep(BUSY_PAUSE).await
                 }
                 Err(error) => return (copied, Err(error)),
             }
