@@ -470,6 +470,78 @@ def test_the_metadata_of_all_collections_is_limited(node):
     call(node, "PUT", "/collections/other", config)
 
 
+def until_refused(change, count_max, clients=1):
+    """Makes numbered changes until one is refused, and returns how many were made."""
+    refusals = []
+
+    def attempt(number):
+        try:
+            return not refusals and bool(change(number))
+        except Refused as refusal:
+            refusals.append(refusal)
+            return False
+
+    with concurrent.futures.ThreadPoolExecutor(clients) as pool:
+        made = sum(pool.map(attempt, range(count_max)))
+    assert refusals and {refusal.status for refusal in refusals} <= {400, 429, 507}, refusals
+    return made
+
+
+@pytest.mark.parametrize("kind", ["vectors", "collections"])
+def test_small_changes_of_settings_in_many_shards_add_up(site, kind):
+    start(node := limited(site.node()))
+    config = {"vectors": {f"v{n}": PLAIN for n in range(8)}, "shard_number": 128}
+    call(node, "PUT", "/collections/c", config)
+    if kind == "vectors":
+        assert until_refused(lambda n: call(node, "PUT", f"/collections/c/vectors/w{n}", {"dense": PLAIN}), 320, clients=16) > 50
+    else:
+        assert until_refused(lambda n: call(node, "PUT", f"/collections/c{n}", config), 25) > 5
+    assert peak_mib(node) < LIMIT_MIB
+
+
+def test_concurrent_changes_and_forks_share_the_limit_of_the_metadata(site, tmp_path):
+    start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
+    node.create("c")
+    assert until_refused(lambda n: call(node, "PATCH", "/collections/c", {"metadata": {f"k{n}": OBJECTS * 20}}), 4, clients=4) == 1
+    assert "would take more than 25 MiB" in node.command("fork", "c", "draft", code=2)
+    # A recovery needs the settings twice, but only until it has ended.
+    name = call(node, "POST", "/collections/c/snapshots")["name"]
+    call(node, "PUT", "/collections/c/snapshots/recover", {"location": f"c/{name}"})
+    assert node.ids("c") == list(range(10))
+
+
+def test_replicas_whose_settings_do_not_fit_are_refused_or_stay_closed(site):
+    first, other = nodes = connect_nodes([site.node(), limited(site.node())])
+    start(*nodes)
+    wait_for_voters(nodes)
+    config = {"vectors": {f"v{n}": PLAIN for n in range(2_000)}, "shard_number": 18, "replication_factor": 1}
+    call(first, "PUT", "/collections/c", config)
+    twice = {"params": {"replication_factor": 2}}
+    with pytest.raises(Refused, match=TOO_LARGE):
+        eventually(lambda: call(other, "PATCH", "/collections/c", twice))
+    # This node has enough memory, and does not know that of the other one.
+    call(first, "PATCH", "/collections/c", twice)
+    eventually(lambda: other.metric("quiver_replicas_failed"))
+    assert peak_mib(other) < LIMIT_MIB
+
+
+def test_a_leader_limits_the_writes_that_other_nodes_forward(site):
+    first, other = with_shards_on_limited_node(site, 32)
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(contextlib.closing(first.connect())) for _ in range(20)]
+        for number, connection in enumerate(connections):
+            connection.timeout = WAIT_S
+            body = json.dumps({"shard_key": "a", "points": [{"id": number, "vector": [1, 1], "payload": {"text": "x" * 20_000_000}}]})
+            connection.request("PUT", f"{POINTS}?wait=true", body[:-1], {"Content-Length": str(len(body))})
+        # All bodies become complete at once.
+        for connection in connections:
+            connection.send(b"}")
+        statuses = [connection.getresponse().status for connection in connections]
+    assert set(statuses) == {200, 429}
+    assert eventually(lambda: call(first, "POST", f"{POINTS}/count", {}))["count"] == statuses.count(200)
+    assert peak_mib(other) < LIMIT_MIB
+
+
 def test_aliases_and_strict_mode_do_not_grow_without_a_limit(node):
     def names(number):
         return [f"{number}_{n:x<200}" for n in range(20_000)]

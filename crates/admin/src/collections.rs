@@ -40,7 +40,6 @@ impl Admin {
         with_deadline(deadline, "creating a collection", async {
             self.begin_expiry(&mut config.expiry).await?;
             let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };
-            let _reserved = self.engine.reserve_for_settings(&command)?;
             let (created_index, _) = self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
             let created = self.control.state().collection(name.as_str()).cloned();
             // Another call has deleted it already.
@@ -81,7 +80,6 @@ impl Admin {
             }
             let (changes_limits, replication_factor) = (diff.strict_mode.is_some(), diff.replication_factor);
             let command = MetaCommand::UpdateCollection { name: name.to_owned(), diff };
-            let _reserved = self.engine.reserve_for_settings(&command)?;
             self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
             self.engine.warn_of_too_few_nodes(replication_factor.unwrap_or(1));
             if changes_limits && let Ok(collection) = self.engine.collection(name) {
@@ -143,9 +141,7 @@ impl Admin {
     pub async fn update_aliases(&self, actions: Vec<AliasAction>, deadline: Option<Instant>) -> Result<(), Error> {
         self.run(deadline, "updating aliases", async {
             let renames = actions.iter().any(|action| matches!(action, AliasAction::RenameCollection { .. }));
-            let command = MetaCommand::UpdateAliases { actions };
-            let _reserved = self.engine.reserve_for_settings(&command)?;
-            self.control.change_meta(&command).await?;
+            self.control.change_meta(&MetaCommand::UpdateAliases { actions }).await?;
             if renames {
                 self.control.reconcile().await?;
             }
@@ -162,7 +158,7 @@ impl Admin {
 
     /// Like [`Admin::aliases`], but it fails if the request has no memory for them.
     pub fn list_aliases(&self) -> Result<Vec<Alias>, Error> {
-        self.engine.check_room_for_aliases()?;
+        self.control.check_room_for_aliases()?;
         Ok(self.aliases())
     }
 
@@ -177,7 +173,7 @@ impl Admin {
     /// The aliases of one collection, sorted.
     pub async fn collection_aliases(&self, name: &str) -> Result<Vec<Alias>, Error> {
         let collection = self.engine.collection_now(name).await?;
-        self.engine.check_room_for_aliases()?;
+        self.control.check_room_for_aliases()?;
         Ok(self.aliases_of(|name| name == collection.name))
     }
 }

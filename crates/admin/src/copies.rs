@@ -78,7 +78,6 @@ impl Admin {
                 return Err(outdated().into());
             }
             let copy = MetaCommand::CopyCollection { from: source.name.clone(), to, config, created_at: own_time() };
-            let _reserved = self.engine.reserve_for_settings(&copy)?;
             let (id, _) = self.control.change_settings(copy, &|text| self.engine.warn(text)).await?;
             // Settings cannot change during a copy, so this sees any change that came before it.
             let is_copied = |one: &Collection| one.resharding.as_ref().is_some_and(|copy| copy.id == id);

@@ -43,7 +43,6 @@ impl Admin {
             let name =
                 if matches!(self.engine.rights(), Rights::Full) { collection } else { route.collection.name.as_str() };
             let command = command(&route, name.to_owned())?;
-            let _reserved = self.engine.reserve_for_settings(&command)?;
             let (index, _) = self.control.change_meta(&command).await?;
             self.control.reconcile_all_nodes().await?;
             Ok::<_, Error>((route, index))

@@ -97,7 +97,6 @@ impl Admin {
             self.awake(collection, key.as_ref()).await?;
             let start = ReshardingCommand::Start { collection: collection.to_owned(), key, shard_count };
             let command = MetaCommand::Reshard(start);
-            let _reserved = self.engine.reserve_for_settings(&command)?;
             self.control.change_meta(&command).await?;
             Ok(self.control.reconcile_all_nodes().await?)
         })

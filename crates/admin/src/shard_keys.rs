@@ -77,7 +77,6 @@ impl Admin {
             replication_factor,
             placement: placement.clone(),
         };
-        let _reserved = self.engine.reserve_for_settings(&command)?;
         // The keys of a large collection cost nothing until they are used.
         let count = current.shards.len() + cold.map_or(0, |cold| cold.totals().shards as usize);
         if (is_cold && placement.is_empty()) || count + wanted > SHARDS_PER_COLLECTION_MAX as usize {

@@ -77,13 +77,16 @@ impl Collections {
         self.by_name.get_mut(name).map(|collection| &mut Arc::make_mut(collection).config)
     }
 
-    /// The shards of collections that are not the same in both.
-    pub(crate) fn changed_since(&self, before: &Collections) -> BTreeSet<ShardId> {
-        let versions = before.by_name.diff(&self.by_name).flat_map(|change| match change {
-            DiffItem::Add(_, one) | DiffItem::Remove(_, one) => [Some(one), None],
-            DiffItem::Update { old: (_, old), new: (_, new) } => [Some(old), Some(new)],
-        });
-        versions.flatten().flat_map(|one| one.all_shards()).collect()
+    /// Returns the old and the new version of each collection that is not the same in both, as far as they exist.
+    pub(crate) fn changes_since<'a>(
+        &'a self,
+        before: &'a Collections,
+    ) -> impl Iterator<Item = [Option<&'a Collection>; 2]> {
+        before.by_name.diff(&self.by_name).map(|change| match change {
+            DiffItem::Add(_, new) => [None, Some(&**new)],
+            DiffItem::Remove(_, old) => [Some(&**old), None],
+            DiffItem::Update { old: (_, old), new: (_, new) } => [Some(&**old), Some(&**new)],
+        })
     }
 }
 

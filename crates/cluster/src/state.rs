@@ -98,8 +98,16 @@ impl MetaState {
             true => BTreeSet::new(),
             false => self.layout.moved_since(&before.layout),
         };
-        shards.extend(self.collections.changed_since(&before.collections));
+        shards.extend(
+            self.collections.changes_since(&before.collections).flatten().flatten().flat_map(Collection::all_shards),
+        );
         shards
+    }
+
+    /// Returns the old and the new versions of the collections that were changed, created or deleted since `before`.
+    pub fn changed_collections<'a>(&'a self, before: &'a MetaState) -> (Vec<&'a Collection>, Vec<&'a Collection>) {
+        let changes = Vec::from_iter(self.collections.changes_since(&before.collections));
+        [0, 1].map(|version| changes.iter().filter_map(|change| change[version]).collect()).into()
     }
 
     fn resolve<'a>(&'a self, name: &'a str) -> &'a str {

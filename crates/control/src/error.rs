@@ -26,6 +26,12 @@ pub enum Error {
     /// There is no memory for what a change adds.
     #[error("no memory left")]
     OutOfMemory,
+    /// The budget of requests has no room for a change.
+    #[error("no memory for the request: {0:?}")]
+    NoRequestMemory(quiver_meter::Refusal),
+    /// The settings and aliases of all collections would take too much of the node's memory.
+    #[error("the settings and aliases of all collections need more than {bytes_max} bytes of memory")]
+    SettingsTooLarge { bytes_max: usize },
     /// A shard has reached a limit of its size.
     #[error("{why}")]
     ShardFull { why: String },

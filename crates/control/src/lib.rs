@@ -6,7 +6,8 @@
 //!   then), `known_nodes`, `identity`, `address`, `membership` (how it joins) and `moved_nodes` (how it finds the others),
 //!   `pod` (on Kubernetes), `removal` (how it leaves);
 //! - restored and copied volumes: `timeline`, `relocation`, `divergence` and `archive_tokens`;
-//! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
+//! - what should be: `meta` (changes of the cluster's state), `settings_memory` (what they may add),
+//!   `meta_lease` (how new this node's copy of it is), `leader_tasks`
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
 //! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `retiring_shards`, `removed_shards`,
 //!   `background` (builds their indexes), `reclaim` and `disk_space` (give back memory and disk space), `erasure` (of deleted points);
@@ -71,6 +72,7 @@ mod retiring_shards;
 mod room;
 mod route;
 mod settings;
+mod settings_memory;
 mod shard_settings;
 mod shards;
 mod timeline;
@@ -195,6 +197,7 @@ pub struct ControlPlane {
     topology: TopologyHandle,
     membership: Arc<Membership>,
     meta_lease: Arc<MetaLease>,
+    state_growth: settings_memory::StateGrowth,
     memory: Arc<Memory>,
     /// `None`: the recall of searches is not measured.
     recall: Option<RecallSettings>,
@@ -334,6 +337,7 @@ impl ControlPlane {
             removed,
             reconciled: Mutex::default(),
             known_nodes,
+            opening_bytes: Default::default(),
         });
         Ok(Arc::new(ControlPlane {
             gate: Arc::default(),
@@ -358,6 +362,7 @@ impl ControlPlane {
             topology: topology.map_err(OpenError::Thread)?,
             membership,
             meta_lease,
+            state_growth: Default::default(),
             memory: settings.memory,
             recall: settings.recall,
             tail_vectors_max: settings.tail_vectors_max,

@@ -9,6 +9,7 @@ use quiver_storage::LogRecord;
 use tokio::sync::watch;
 
 use crate::leader_tasks::place_new_shards;
+use crate::settings_memory::Admitted;
 use crate::{ControlPlane, Error};
 
 /// Proposes a change of the `meta` state, and waits until this node has applied it. Returns its log index and its result.
@@ -63,6 +64,7 @@ impl ControlPlane {
 
     /// Proposes `command`; returns its log index and its result.
     pub async fn change_meta(&self, command: &MetaCommand) -> Result<(u64, MetaChange), Error> {
+        let admitted = self.admit_change(command)?;
         if let Some((format, what)) = command.needed_data_format() {
             // There is no way back, which a command that is going to be refused must not cause.
             if self.meta.state().data_format() < format && (self.is_meta_current() || answers(&self.meta_group).await) {
@@ -73,12 +75,21 @@ impl ControlPlane {
             self.check_after_first_version("a collection has settings that its format version does not support")
                 .await?;
         }
-        propose_meta(&self.meta_group, command).await
+        self.propose_admitted(command.encode()?, admitted).await
+    }
+
+    async fn propose_admitted(&self, command: Vec<u8>, admitted: Option<Admitted>) -> Result<(u64, MetaChange), Error> {
+        let applied = propose_encoded(&self.meta_group, command).await?;
+        if admitted.as_ref().is_some_and(|admitted| admitted.is_large) {
+            // The change has been made, and callers that need its shards report their failures.
+            let _ = Box::pin(self.reconcile()).await;
+        }
+        Ok(applied)
     }
 
     /// Proposes a command about cold shards, and returns its log index. It switches to the data format that it needs.
     pub async fn change_cold(&self, command: &ColdCommand) -> Result<u64, Error> {
-        let (format, what) = command.needed_data_format();
+        let (admitted, (format, what)) = (self.admit_cold_change(command)?, command.needed_data_format());
         if self.meta.state().data_format() < format {
             // There is no way back, which a command that is going to be refused must not cause.
             self.sync_meta().await?;
@@ -86,7 +97,7 @@ impl ControlPlane {
             self.check_data_format(format, what).await?;
             tracing::info!("switching to data format {format}: earlier versions cannot open this data");
         }
-        Ok(propose_encoded(&self.meta_group, command.encode()?).await?.0)
+        Ok(self.propose_admitted(command.encode()?, admitted).await?.0)
     }
 
     /// The collection that was created by this log entry, also if it was renamed.

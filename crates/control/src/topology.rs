@@ -36,6 +36,7 @@ use crate::known_nodes::KnownNodes;
 use crate::meta_lease::MetaLease;
 use crate::opening::{IN_THREADS, Opened, Opener};
 use crate::removed_shards::RemovedShards;
+use crate::settings_memory::PendingBytes;
 use crate::shard_settings::{field_settings, tuning, vector_settings};
 use crate::shards::{RunningShard, ShardTable, Shards};
 use crate::{Error, closed_shards, holders, timeline};
@@ -98,6 +99,8 @@ pub(crate) struct Topology {
     /// The `meta` state that all shards here follow. `None`: there is something left to do. Locked briefly.
     pub(crate) reconciled: Mutex<Option<Arc<MetaState>>>,
     pub(crate) known_nodes: KnownNodes,
+    /// What the settings of the replicas that are being opened are going to take.
+    pub(crate) opening_bytes: PendingBytes,
     pub(crate) images: SharedImageSource,
 }
 
@@ -509,6 +512,7 @@ impl Topology {
             why: format!("shard {id} does not belong to its collection any more"),
         })?;
         let (name, number) = (&collection.name, collection.shard_number(id));
+        let _pending = self.opening_bytes.admit_replica(&self.memory, &collection.owner_of(id).config)?;
         let woken = self.meta.state().woken(id).cloned();
         let founding = self.load_origin(id).await?;
         let checks_unread = self.points.faults().damage().is_some() && self.has_only_replica(id);

@@ -21,6 +21,8 @@ impl From<control::Error> for Error {
             control::Error::Refused(refusal) => refusal.into(),
             control::Error::Storage(source) => source.into(),
             control::Error::OutOfMemory => Error::OutOfMemory,
+            control::Error::NoRequestMemory(refusal) => from_write(refusal),
+            control::Error::SettingsTooLarge { bytes_max } => Error::SettingsTooLarge { bytes_max },
             control::Error::ShardFull { why } => Error::ShardFull { why },
             control::Error::NoRoomToWake { why } => Error::NoRoomToWake { why },
         }

@@ -51,7 +51,6 @@ mod retry;
 pub mod route;
 mod scope;
 pub mod seen;
-mod settings_memory;
 pub mod several;
 pub mod strict;
 pub mod tenant;

@@ -121,7 +121,6 @@ impl Snapshots {
             return Ok(name);
         }
         let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };
-        let _reserved = self.engine.reserve_for_settings(&command)?;
         self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
         let created = async {
             for KeyHeader { key, shard_count, replication_factor } in keys {

@@ -1,0 +1,269 @@
+//! Keeps settings and aliases within a node's memory: in the `meta` state, and in the shards, each of which builds its own copy of them.
+//!
+//! A change cannot be refused once it is in the log. It is therefore first applied to a copy of the state, which shows what it adds,
+//! whatever kind of change it is. The sizes here were measured.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use quiver_cluster::{ColdCommand, Collection, MetaCommand, MetaState, NodeState, ReshardingCommand};
+use quiver_core::memory::{Memory, Resident};
+use quiver_meter::Account;
+use quiver_model::collection::{AliasAction, CollectionName, Expiry, ShardKey};
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema};
+use quiver_model::payload::{Segment, parsed_bytes};
+use quiver_model::{CollectionConfig, Path};
+
+use crate::{ControlPlane, Error};
+
+/// These are the sizes in one shard.
+const EMPTY_SHARD_BYTES: usize = 64 << 10;
+const DENSE_VECTOR_BYTES: usize = 14 << 10;
+const SPARSE_VECTOR_BYTES: usize = 4 << 10;
+const STOPWORD_BYTES: usize = 340;
+const PATH_STEP_BYTES: usize = 250;
+/// A shard holds this many copies of a name.
+const NAME_COPIES: usize = 5;
+/// A change or a replica that needs no more than this is not refused for the memory that others hold.
+const SMALL_BYTES: usize = 1 << 20;
+
+/// Settings and aliases may take one part in this many of a node's memory, because a change of the state needs several copies of them.
+const STATE_ONE_IN: u64 = 16;
+const STATE_COPIES: usize = 3;
+/// An alias takes this much beside the names, for each of its collections. That includes its place in a listing.
+const ALIAS_BYTES: usize = 64;
+/// The settings of a collection count only as far as they exceed this, and a shard key only if it is longer than this.
+const ORDINARY_CONFIG_BYTES: usize = 64 << 10;
+const ORDINARY_KEY_BYTES: usize = 256;
+
+/// A sum of bytes that are about to be used.
+#[derive(Default)]
+pub(crate) struct PendingBytes(Arc<AtomicUsize>);
+
+/// A part of [`PendingBytes`], until it is dropped.
+pub(crate) struct Pending(Arc<AtomicUsize>, usize);
+
+impl PendingBytes {
+    fn get(&self) -> usize {
+        self.0.load(Ordering::Acquire)
+    }
+
+    fn add(&self, bytes: usize) -> Pending {
+        self.0.fetch_add(bytes, Ordering::AcqRel);
+        Pending(Arc::clone(&self.0), bytes)
+    }
+
+    /// Fails if the settings of one more replica do not fit beside those that are being opened. The node then runs without it, instead of
+    /// being killed at every start.
+    pub(crate) fn admit_replica(&self, memory: &Memory, config: &CollectionConfig) -> Result<Pending, Error> {
+        let pending = self.add(config_bytes(config));
+        let used = || Resident::now().map_or(0, |resident| resident.anonymous_bytes) + self.get() as u64;
+        match pending.1 > SMALL_BYTES && used() > replica_bytes_max(memory) {
+            true => Err(Error::OutOfMemory),
+            false => Ok(pending),
+        }
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::AcqRel);
+    }
+}
+
+/// What the changes that have been admitted, and are not applied yet, add to the state. It is locked while a change is tried.
+pub(crate) type StateGrowth = Mutex<PendingBytes>;
+
+/// The memory of a change that has been admitted.
+pub(crate) struct Admitted {
+    _account: Account,
+    _in_state: Pending,
+    /// Whether it has to be kept until the shards have taken their part.
+    pub(crate) is_large: bool,
+}
+
+/// What only the command tells about a change.
+#[derive(Default)]
+struct Hints<'a> {
+    changes_aliases: bool,
+    new_key: Option<&'a ShardKey>,
+    /// The number of nodes that get its new shards, if not all do.
+    node_count: Option<usize>,
+    /// Waking shards has its own checks, and must go on when memory is short.
+    is_wake: bool,
+}
+
+impl ControlPlane {
+    /// Fails if this node lacks the memory for a change. It returns `None` for those that add no settings, or that must not fail.
+    pub(crate) fn admit_change(&self, command: &MetaCommand) -> Result<Option<Admitted>, Error> {
+        let hints = match command {
+            MetaCommand::Reshard(ReshardingCommand::Start { .. }) => Hints::default(),
+            MetaCommand::Layout(_) | MetaCommand::Reshard(_) | MetaCommand::DeleteCollection { .. } => return Ok(None),
+            MetaCommand::CreateShardKey { key, placement, .. } => Hints {
+                new_key: Some(key),
+                node_count: Some(placement.len()).filter(|count| *count > 0),
+                ..Hints::default()
+            },
+            MetaCommand::UpdateAliases { actions } => {
+                // A new name of a collection is copied into all of its aliases, and the state is copied twice.
+                let state = self.meta.state();
+                let grown = longest_new_name(actions) * (state.aliases().count() + actions.len());
+                quiver_meter::check_room_for((grown + 2 * alias_bytes(&state)) as u64)
+                    .map_err(Error::NoRequestMemory)?;
+                Hints { changes_aliases: true, ..Hints::default() }
+            }
+            _ => Hints::default(),
+        };
+        self.admit(&hints, &|state, index| _ = state.apply(index, command.clone())).map(Some)
+    }
+
+    /// Like [`ControlPlane::admit_change`].
+    pub(crate) fn admit_cold_change(&self, command: &ColdCommand) -> Result<Option<Admitted>, Error> {
+        let hints = match command {
+            ColdCommand::CreateKey { key, .. } => Hints { new_key: Some(key), ..Hints::default() },
+            ColdCommand::Wake { .. } => Hints { is_wake: true, ..Hints::default() },
+            ColdCommand::Fork { .. } | ColdCommand::Restore { .. } | ColdCommand::RestoreKeys { .. } => {
+                Hints::default()
+            }
+            ColdCommand::BeginOffload { .. }
+            | ColdCommand::FinishOffload { .. }
+            | ColdCommand::AbortOffload { .. }
+            | ColdCommand::Retire { .. }
+            | ColdCommand::BeginDirectory(_)
+            | ColdCommand::Refound { .. } => return Ok(None),
+        };
+        self.admit(&hints, &|state, index| _ = state.apply_cold(index, command.clone())).map(Some)
+    }
+
+    /// A command that fails changes nothing, and its caller gets that error from the log.
+    fn admit(&self, hints: &Hints<'_>, apply: &dyn Fn(&mut MetaState, u64)) -> Result<Admitted, Error> {
+        if !hints.is_wake {
+            quiver_meter::check_room_for_copy().map_err(Error::NoRequestMemory)?;
+        }
+        let growth = self.state_growth.lock();
+        // In this order, no other change is missed.
+        let (pending, before) = (growth.get(), self.meta.state());
+        let mut after = MetaState::clone(&before);
+        apply(&mut after, self.meta_index() + 1);
+        let (old, new) = after.changed_collections(&before);
+
+        let in_state = |state: &MetaState, changed: &[&Collection]| {
+            let aliases = if hints.changes_aliases { alias_bytes(state) } else { 0 };
+            aliases + changed.iter().map(|one| settings_bytes(one)).sum::<usize>()
+        };
+        let changed_bytes = in_state(&after, &new) + hints.new_key.map_or(0, long_key_bytes);
+        let added = changed_bytes.saturating_sub(in_state(&before, &old));
+        // While a collection is being replaced, its settings exist twice.
+        let is_twice = |one: &&Collection| {
+            CollectionName::is_restoring(&one.name) || one.copy().is_some_and(|copy| copy.is_in_place)
+        };
+        let bytes_max = self.memory.part(STATE_ONE_IN, usize::MAX);
+        if added > 0 && pending + state_bytes(&after) > bytes_max * if new.iter().any(is_twice) { 2 } else { 1 } {
+            return Err(Error::SettingsTooLarge { bytes_max });
+        }
+
+        let nodes = before.layout().nodes().values().filter(|node| node.site.state != NodeState::Lost);
+        let node_count = hints.node_count.unwrap_or_else(|| nodes.count()).max(1);
+        let in_shards =
+            |changed: &[&Collection]| changed.iter().map(|one| replica_bytes(one, node_count)).sum::<usize>();
+        let own_share = in_shards(&new).saturating_sub(in_shards(&old)) / node_count;
+        // Requests that are under way keep the old version of a collection, so its copies count even if it does not grow.
+        let (account, bytes) = (self.memory.budget().open(), own_share + STATE_COPIES * changed_bytes);
+        match account.reserve(bytes as u64) {
+            Err(refusal) if bytes > SMALL_BYTES => Err(Error::NoRequestMemory(refusal)),
+            _ if own_share > 0
+                && !hints.is_wake
+                && self.memory.used_bytes() + own_share as u64 > replica_bytes_max(&self.memory) =>
+            {
+                Err(Error::OutOfMemory)
+            }
+            _ => Ok(Admitted { _account: account, _in_state: growth.add(added), is_large: own_share > SMALL_BYTES }),
+        }
+    }
+
+    /// Fails if the request has no memory for a list of all aliases and its response.
+    pub fn check_room_for_aliases(&self) -> Result<(), Error> {
+        quiver_meter::expect((STATE_COPIES * alias_bytes(&self.meta.state())) as u64, u64::MAX)
+            .map_err(Error::NoRequestMemory)
+    }
+}
+
+/// Returns how much may be in use with new replicas, as in [`Memory::is_short_for_replicas`].
+fn replica_bytes_max(memory: &Memory) -> u64 {
+    memory.short_bytes().midpoint(memory.limit_bytes())
+}
+
+/// Returns what the aliases, and the unusually large parts of all collections, take in the state.
+fn state_bytes(state: &MetaState) -> usize {
+    let of_collection = |one: &Collection| {
+        let cold = state.cold_parts(one).into_iter().flat_map(|parts| parts.iter());
+        let keys = cold.filter_map(|(key, _)| key.as_ref()).chain(one.shard_keys.keys());
+        settings_bytes(one) + keys.map(long_key_bytes).sum::<usize>()
+    };
+    alias_bytes(state) + state.collections().map(|one| of_collection(one)).sum::<usize>()
+}
+
+fn alias_bytes(state: &MetaState) -> usize {
+    state.aliases().map(|(alias, collection)| ALIAS_BYTES + alias.len() + collection.len()).sum()
+}
+
+/// Returns how many bytes these actions may add to a name in an alias.
+fn longest_new_name(actions: &[AliasAction]) -> usize {
+    let new_name =
+        |action: &AliasAction| if let AliasAction::RenameCollection { to, .. } = action { to.len() } else { 0 };
+    actions.iter().map(new_name).max().unwrap_or(0)
+}
+
+fn settings_bytes(collection: &Collection) -> usize {
+    let config = &collection.config;
+    let metadata = config.metadata.as_ref().map_or(0, |metadata| parsed_bytes(&metadata.to_json(), None));
+    let all = serde_json::to_vec(config).map_or(0, |json| parsed_bytes(&json, None));
+    let of_copy = collection.copy().map_or(0, |copy| settings_bytes(&copy.collection));
+    all.saturating_sub(ORDINARY_CONFIG_BYTES).max(metadata) + of_copy
+}
+
+fn long_key_bytes(key: &ShardKey) -> usize {
+    if let ShardKey::Keyword(text) = key { text.len().saturating_sub(ORDINARY_KEY_BYTES) } else { 0 }
+}
+
+/// Returns what all replicas of a collection take on this many nodes while they have no points.
+fn replica_bytes(collection: &Collection, node_count: usize) -> usize {
+    let (config, of_shard) = (&collection.config, EMPTY_SHARD_BYTES + config_bytes(&collection.config));
+    let of_part = |key: Option<&ShardKey>, shard_count: usize| {
+        let factor = key.and_then(|key| collection.key_factors.get(key)).unwrap_or(&config.replication_factor);
+        (of_shard + 2 * key.map_or(0, long_key_bytes)) * shard_count * node_count.min(*factor as usize)
+    };
+    let own = match collection.shard_keys.is_empty() {
+        true => of_part(None, collection.shards.len()),
+        false => collection.shard_keys.iter().map(|(key, shards)| of_part(Some(key), shards.len())).sum(),
+    };
+    own + match (collection.copy(), &collection.resharding) {
+        (Some(copy), _) => replica_bytes(&copy.collection, node_count),
+        (None, Some(resharding)) => of_part(resharding.key.as_ref(), resharding.children.len()),
+        (None, None) => 0,
+    }
+}
+
+/// Returns what these settings take in one shard.
+fn config_bytes(config: &CollectionConfig) -> usize {
+    let dense = config.vectors.by_name.keys().map(|name| DENSE_VECTOR_BYTES + NAME_COPIES * name.len());
+    let sparse = config.sparse_vectors.iter().flatten().map(|(name, _)| SPARSE_VECTOR_BYTES + NAME_COPIES * name.len());
+    let fields = config.field_indexes.iter().map(|(path, schema)| field_bytes(path, schema));
+    dense.chain(sparse).chain(fields).sum::<usize>() + expiry_bytes(config.expiry.as_ref())
+}
+
+fn field_bytes(path: &Path, schema: &FieldIndexSchema) -> usize {
+    let stopwords = if let FieldIndexKind::Text(params) = &schema.kind { params.stopwords.as_ref() } else { None };
+    let words = stopwords.into_iter().flat_map(|stopwords| &stopwords.custom);
+    path_bytes(path) + words.map(|word| STOPWORD_BYTES + NAME_COPIES * word.len()).sum::<usize>()
+}
+
+fn expiry_bytes(expiry: Option<&Expiry>) -> usize {
+    expiry.into_iter().flat_map(|expiry| [&expiry.expires_at_key, &expiry.ttl_key]).flatten().map(path_bytes).sum()
+}
+
+fn path_bytes(path: &Path) -> usize {
+    let keys = path.rest.iter().map(|step| if let Segment::Key(key) = step { key.len() } else { 0 });
+    PATH_STEP_BYTES * path.rest.len() + NAME_COPIES * (path.first.len() + keys.sum::<usize>())
+}
