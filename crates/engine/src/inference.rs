@@ -265,6 +265,20 @@ pub(crate) fn bm25_text(input: &Input) -> Result<&str, Error> {
     }
 }
 
+/// Prepares the options of BM25, if the request has the memory for their stopwords.
+pub(crate) fn word_search(options: &Map<String, Value>) -> Result<WordSearch, Error> {
+    /// The options are converted twice, and the words then get a hash table.
+    const COPIES: usize = 4;
+    const WORD_BYTES: usize = 64;
+    let lists = options.get("stopwords").and_then(Value::as_object).into_iter().flat_map(Map::values);
+    let words = lists.filter_map(Value::as_array).flatten().filter_map(Value::as_str);
+    match words.map(|word| COPIES * (WORD_BYTES + word.len())).sum::<usize>() {
+        0 => quiver_meter::poll()?,
+        bytes => quiver_meter::check_room_for(bytes as u64)?,
+    }
+    WordSearch::new(options).map_err(wrong_input)
+}
+
 /// Runs work that stops only if the request holds too much memory.
 pub(crate) fn within_budget<T: Default>(work: impl FnOnce(&Stop) -> Result<T, Stopped>) -> Result<T, Error> {
     work(&Stop::of_request()).or_else(|Stopped| Ok(quiver_meter::check().map(|()| T::default())?))
@@ -286,7 +300,7 @@ async fn weigh_documents(
         let Inference { input, model, options } = *inference;
         let search = match recent.remove(&name) {
             Some((known, search)) if known == options => search,
-            _ => WordSearch::new(&options_for(&collection.config, &name, &options)).map_err(wrong_input)?,
+            _ => word_search(&options_for(&collection.config, &name, &options))?,
         };
         let text = bm25_text(&input)?;
         let (weights, tokens) = within_budget(|stop| search.bm25.weigh_document_until(text, stop))?;

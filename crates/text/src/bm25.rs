@@ -9,6 +9,7 @@ use quiver_model::SparseVector;
 use quiver_model::field_index::{Stemmer, Stopwords, TextParams, TokenizerKind};
 use quiver_model::stop::{Stop, Stopped};
 
+use super::stopwords::StopwordSet;
 use super::tokenizer::Tokenizer;
 
 /// Options; absent means the default.
@@ -85,20 +86,23 @@ impl Bm25 {
         let b = checked("b", b, "from 0 to 1", (0.0..=1.0).contains(&b))?;
         let avg_len = options.avg_len.unwrap_or(AVG_LEN_DEFAULT);
         let avg_len = checked("avg_len", avg_len, "finite and above 0", avg_len.is_finite() && avg_len > 0.0)?;
+        let prepared = |stopwords: &Stopwords| StopwordSet::new(stopwords, options.lowercase.unwrap_or(true));
+        let given = options.stopwords.as_ref().map(prepared);
         let tokenizer = |language: &String| {
             let language = language.to_lowercase();
-            let of_language = || Stopwords { languages: vec![language.clone()], ..Stopwords::default() };
+            let of_language = || prepared(&Stopwords { languages: vec![language.clone()], ..Stopwords::default() });
             let params = TextParams {
                 tokenizer: options.tokenizer,
                 lowercase: options.lowercase,
                 ascii_folding: options.ascii_folding,
                 min_token_len: options.min_token_len,
                 max_token_len: options.max_token_len,
-                stopwords: Some(options.stopwords.clone().unwrap_or_else(of_language)),
                 stemmer: Some(options.stemmer.clone().unwrap_or_else(|| Stemmer::Snowball(language.clone()))),
                 ..TextParams::default()
             };
-            Tokenizer::new(&params).keeping_numbers(keeps_numbers)
+            Tokenizer::new(&params)
+                .keeping_numbers(keeps_numbers)
+                .with_stopwords(given.clone().unwrap_or_else(of_language))
         };
         Ok(Bm25 { tokenizers: languages.iter().map(tokenizer).collect(), k, b, avg_len })
     }

@@ -14,6 +14,7 @@ mod language;
 mod matching;
 mod options;
 mod positions;
+mod stopwords;
 mod tokenizer;
 mod typos;
 mod words;

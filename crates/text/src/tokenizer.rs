@@ -10,6 +10,7 @@ use unicode_normalization::UnicodeNormalization;
 
 use super::fold;
 use super::language::{self, WordStemmer};
+use super::stopwords::StopwordSet;
 use super::words::{self, identifier_parts, range_in};
 
 /// Characters of the longest indexed prefix: all prefixes of a word take memory by the square of their number.
@@ -55,7 +56,7 @@ pub struct Tokenizer {
     is_folding: bool,
     keeps_numbers: bool,
     purpose: Purpose,
-    stopwords: HashSet<Cow<'static, str>>,
+    stopwords: StopwordSet,
     stemmer: Option<WordStemmer>,
     /// Characters.
     length_min: usize,
@@ -73,20 +74,8 @@ impl Tokenizer {
     /// Languages without stopwords or a stemmer are ignored.
     pub fn new(params: &TextParams) -> Tokenizer {
         let is_lowercasing = params.lowercase.unwrap_or(true);
-        // Stopwords are not folded: a word that only folding turns into one is kept, as the protocol requires.
-        let prepared = |word: &str| {
-            let word = fold::composed(word);
-            if is_lowercasing { word.to_lowercase() } else { word.into_owned() }
-        };
-        let given = params.stopwords.iter();
-        let listed = given.clone().flat_map(|stopwords| &stopwords.languages);
-        let listed = listed.filter_map(|name| language::stopwords(name)).flatten().copied();
-        let custom = given.flat_map(|stopwords| &stopwords.custom).map(String::as_str);
-        // Every BM25 query builds this set, so it is allocated once, and most words are not copied.
-        let is_prepared = |word: &str| word.is_ascii() && !word.bytes().any(|byte| byte.is_ascii_uppercase());
-        let listed = listed.map(|word| if is_prepared(word) { word.into() } else { prepared(word).into() });
-        let words: Vec<Cow<'static, str>> = listed.chain(custom.map(|word| prepared(word).into())).collect();
-        let stopwords = HashSet::from_iter(words);
+        let stopwords =
+            params.stopwords.as_ref().map(|given| StopwordSet::new(given, is_lowercasing)).unwrap_or_default();
         let stemmer = match &params.stemmer {
             Some(Stemmer::Snowball(name)) => language::stemmer(name),
             Some(Stemmer::None) | None => None,
@@ -119,6 +108,10 @@ impl Tokenizer {
     /// Sets whether the `multilingual` tokenizer keeps words of digits, as all others do.
     pub(super) fn keeping_numbers(self, keeps_numbers: bool) -> Tokenizer {
         Tokenizer { keeps_numbers, ..self }
+    }
+
+    pub(super) fn with_stopwords(self, stopwords: StopwordSet) -> Tokenizer {
+        Tokenizer { stopwords, ..self }
     }
 
     pub(super) fn is_multilingual(&self) -> bool {
@@ -286,7 +279,7 @@ impl Tokenizer {
         if self.is_lowercasing {
             word = Cow::Owned(word.to_lowercase());
         }
-        if drops_stopwords && self.stopwords.contains(&*word) {
+        if drops_stopwords && self.stopwords.contains(&word) {
             return None;
         }
         let stem = match &self.stemmer {

@@ -72,6 +72,7 @@ pub(super) fn take(
     let mut all = BTreeMap::new();
     for (place, QueryRequest { root, highlight, with_payload, .. }) in requests.iter_mut().enumerate() {
         let Some(mut request) = highlight.take().map(|request| *request) else { continue };
+        quiver_meter::poll()?;
         let (tokenizers, is_fuzzy) = tokenizers(route, root, &request.field)?;
         let conditions = take_conditions(root, &mut request);
         let mut indexes = BTreeMap::new();

@@ -11,7 +11,7 @@ use quiver_model::{Filter, SparseVector, Vector};
 use quiver_text::{WordSearch, words_to_correct};
 
 use super::typos::Correction;
-use crate::inference::{Pending, bm25_text, within_budget, wrong_input};
+use crate::inference::{Pending, bm25_text, within_budget, word_search};
 use crate::route::CollectionRoute;
 use crate::vector_models::options_for;
 use crate::{Engine, Error, ReadOptions};
@@ -105,7 +105,7 @@ pub(super) fn word_searches(
             distinct.push(options);
         }
     }
-    distinct.iter().map(|options| WordSearch::new(options).map_err(wrong_input)).collect()
+    distinct.iter().map(word_search).collect()
 }
 
 fn word_queries(collections: &[Arc<Collection>], using: &str, inference: &Inference) -> Result<Vec<WordQuery>, Error> {

@@ -4,14 +4,24 @@
 //!
 //! Afterwards the coordinates of any vector are about equally large, so a few bits per coordinate suffice.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
 /// An orthogonal map of vectors of one dimension: it preserves lengths, dot products and Euclidean distances.
 #[derive(Debug)]
 pub(in crate::index) struct Rotation {
     /// The largest power of two that is not above the dimension.
     block: usize,
     /// Per round and coordinate the factor 1 or -1, multiplied by what preserves lengths.
-    factors: [Vec<f32>; ROUNDS],
+    factors: Arc<Factors>,
 }
+
+type Factors = [Vec<f32>; ROUNDS];
+
+/// The factors by dimension. All indexes share them, because they are four times as large as a vector, even in an empty shard.
+static SHARED: Mutex<BTreeMap<usize, Weak<Factors>>> = Mutex::new(BTreeMap::new());
 
 const ROUNDS: usize = 4;
 
@@ -22,9 +32,13 @@ impl Rotation {
     /// If `dim` is 0.
     pub(in crate::index) fn new(dim: usize) -> Rotation {
         let block = 1 << dim.ilog2();
+        let mut shared = SHARED.lock();
+        if let Some(factors) = shared.get(&dim).and_then(Weak::upgrade) {
+            return Rotation { block, factors };
+        }
         let mut random = fastrand::Rng::with_seed(dim as u64);
         let scale = (block as f32).sqrt().recip();
-        let factors = std::array::from_fn(|round| {
+        let factors = Arc::new(std::array::from_fn(|round| {
             let at = start(round, dim, block);
             (0..dim)
                 .map(|i| {
@@ -32,7 +46,8 @@ impl Rotation {
                     if random.bool() { factor } else { -factor }
                 })
                 .collect()
-        });
+        }));
+        shared.insert(dim, Arc::downgrade(&factors));
         Rotation { block, factors }
     }
 
