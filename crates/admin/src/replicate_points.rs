@@ -108,10 +108,8 @@ impl Admin {
                 {
                     limit /= 4
                 }
-                // Other requests hold the memory for now.
-                Err(Error::Engine(EngineError::Overloaded(Overload::Requests | Overload::Answers))) => {
-                    tokio::time::sleep(BUSY_PAUSE).await
-                }
+                // A page may be copied again, because that changes no point that the target has.
+                Err(Error::Engine(EngineError::Overloaded(_))) => tokio::time::sleep(BUSY_PAUSE).await,
                 Err(error) => return (copied, Err(error)),
             }
         }

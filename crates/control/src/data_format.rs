@@ -16,6 +16,7 @@ impl ControlPlane {
         mut command: MetaCommand,
         warn: &(dyn Fn(String) + Sync),
     ) -> Result<(u64, MetaChange), Error> {
+        quiver_meter::check_room_for_copy().map_err(Error::NoRequestMemory)?;
         let mut reduced = command.clone();
         let removed = reduced.remove_tuning_of_data_format_3();
         if !removed.is_empty()
@@ -25,6 +26,8 @@ impl ControlPlane {
                 warn(format!("`{name}` was ignored, because node {node} has to be updated before it can be stored"));
             }
             command = reduced;
+        } else {
+            drop(reduced);
         }
         self.change_meta(&command).await
     }

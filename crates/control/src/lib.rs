@@ -197,7 +197,7 @@ pub struct ControlPlane {
     topology: TopologyHandle,
     membership: Arc<Membership>,
     meta_lease: Arc<MetaLease>,
-    state_growth: settings_memory::StateGrowth,
+    state_size: Mutex<settings_memory::StateSize>,
     memory: Arc<Memory>,
     /// `None`: the recall of searches is not measured.
     recall: Option<RecallSettings>,
@@ -362,7 +362,7 @@ impl ControlPlane {
             topology: topology.map_err(OpenError::Thread)?,
             membership,
             meta_lease,
-            state_growth: Default::default(),
+            state_size: Mutex::default(),
             memory: settings.memory,
             recall: settings.recall,
             tail_vectors_max: settings.tail_vectors_max,

@@ -3,10 +3,10 @@
 //! A change cannot be refused once it is in the log. It is therefore first applied to a copy of the state, which shows what it adds,
 //! whatever kind of change it is. The sizes here were measured.
 
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
 use quiver_cluster::{ColdCommand, Collection, MetaCommand, MetaState, NodeState, ReshardingCommand};
 use quiver_core::memory::{Memory, Resident};
 use quiver_meter::Account;
@@ -14,18 +14,22 @@ use quiver_model::collection::{AliasAction, CollectionName, Expiry, ShardKey};
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema};
 use quiver_model::payload::{Segment, parsed_bytes};
 use quiver_model::{CollectionConfig, Path};
+use serde::Serialize;
 
 use crate::{ControlPlane, Error};
 
 /// These are the sizes in one shard.
 const EMPTY_SHARD_BYTES: usize = 64 << 10;
+const ORDINARY_SHARD_BYTES: usize = 256 << 10;
 const DENSE_VECTOR_BYTES: usize = 14 << 10;
 const SPARSE_VECTOR_BYTES: usize = 4 << 10;
 const STOPWORD_BYTES: usize = 340;
 const PATH_STEP_BYTES: usize = 250;
+/// The shards of a node share this much per dimension, for each size of a vector.
+const ROTATION_BYTES: usize = 16;
 /// A shard holds this many copies of a name.
 const NAME_COPIES: usize = 5;
-/// A change or a replica that needs no more than this is not refused for the memory that others hold.
+/// A change that needs no more than this is not refused for the memory that others hold.
 const SMALL_BYTES: usize = 1 << 20;
 
 /// Settings and aliases may take one part in this many of a node's memory, because a change of the state needs several copies of them.
@@ -54,15 +58,21 @@ impl PendingBytes {
         Pending(Arc::clone(&self.0), bytes)
     }
 
-    /// Fails if the settings of one more replica do not fit beside those that are being opened. The node then runs without it, instead of
-    /// being killed at every start.
-    pub(crate) fn admit_replica(&self, memory: &Memory, config: &CollectionConfig) -> Result<Pending, Error> {
-        let pending = self.add(config_bytes(config));
-        let used = || Resident::now().map_or(0, |resident| resident.anonymous_bytes) + self.get() as u64;
-        match pending.1 > SMALL_BYTES && used() > replica_bytes_max(memory) {
-            true => Err(Error::OutOfMemory),
-            false => Ok(pending),
-        }
+    /// Fails if one more replica does not fit beside those that are being opened. The node then runs without it, instead of being killed
+    /// at every start. An ordinary one that the node has had before is always opened.
+    pub(crate) fn admit_replica(
+        &self,
+        memory: &Memory,
+        config: &CollectionConfig,
+        is_new: bool,
+    ) -> Result<Pending, Error> {
+        let pending = self.add(EMPTY_SHARD_BYTES + config_bytes(config));
+        let used = match pending.1 > ORDINARY_SHARD_BYTES {
+            // The last measurement may be too old for replicas of this size.
+            true => Resident::now().map(|resident| resident.anonymous_bytes + self.get() as u64),
+            false => is_new.then(|| memory.used_bytes()),
+        };
+        if used > Some(replica_bytes_max(memory)) { Err(Error::OutOfMemory) } else { Ok(pending) }
     }
 }
 
@@ -72,8 +82,29 @@ impl Drop for Pending {
     }
 }
 
-/// What the changes that have been admitted, and are not applied yet, add to the state. It is locked while a change is tried.
-pub(crate) type StateGrowth = Mutex<PendingBytes>;
+/// What is known about the size of the state. It is locked while a change is tried.
+#[derive(Default)]
+pub(crate) struct StateSize {
+    /// What the changes that have been admitted, and are not applied yet, add.
+    pending: PendingBytes,
+    /// The [`settings_bytes`] of recent versions of collections, by their address. The weak reference keeps that from being reused.
+    known: HashMap<usize, (Weak<Collection>, usize)>,
+}
+
+impl StateSize {
+    /// Returns what the aliases, and the unusually large parts of all collections, take in a state.
+    fn of(&mut self, state: &MetaState) -> usize {
+        self.known.retain(|_, (version, _)| version.strong_count() > 0);
+        let of_collection = |one: &Arc<Collection>| {
+            let known = self.known.entry(Arc::as_ptr(one).addr());
+            let cold = state.cold_parts(one).into_iter().flat_map(|parts| parts.iter());
+            let keys = cold.filter_map(|(key, _)| key.as_ref()).chain(one.shard_keys.keys());
+            known.or_insert_with(|| (Arc::downgrade(one), settings_bytes(one))).1
+                + keys.map(long_key_bytes).sum::<usize>()
+        };
+        alias_bytes(state) + state.collections().map(of_collection).sum::<usize>()
+    }
+}
 
 /// The memory of a change that has been admitted.
 pub(crate) struct Admitted {
@@ -90,8 +121,16 @@ struct Hints<'a> {
     new_key: Option<&'a ShardKey>,
     /// The number of nodes that get its new shards, if not all do.
     node_count: Option<usize>,
-    /// Waking shards has its own checks, and must go on when memory is short.
+    /// What the settings in the command take. Every node decodes them, even if the change then fails.
+    command_bytes: usize,
+    /// A wake belongs to a read or a write, and its shards may go to other nodes.
     is_wake: bool,
+}
+
+impl Hints<'_> {
+    fn of(settings: &impl Serialize) -> Self {
+        Hints { command_bytes: parsed_size(settings), ..Hints::default() }
+    }
 }
 
 impl ControlPlane {
@@ -99,7 +138,21 @@ impl ControlPlane {
     pub(crate) fn admit_change(&self, command: &MetaCommand) -> Result<Option<Admitted>, Error> {
         let hints = match command {
             MetaCommand::Reshard(ReshardingCommand::Start { .. }) => Hints::default(),
-            MetaCommand::Layout(_) | MetaCommand::Reshard(_) | MetaCommand::DeleteCollection { .. } => return Ok(None),
+            MetaCommand::Layout(_)
+            | MetaCommand::Reshard(_)
+            | MetaCommand::DeleteCollection { .. }
+            | MetaCommand::DeleteFieldIndex { .. }
+            | MetaCommand::DeleteShardKey { .. }
+            | MetaCommand::DropVector { .. } => return Ok(None),
+            MetaCommand::CreateCollection { name, .. } if CollectionName::is_restoring(name.as_str()) => {
+                Hints::default()
+            }
+            MetaCommand::CreateCollection { config, .. } | MetaCommand::CopyCollection { config, .. } => {
+                Hints::of(config)
+            }
+            MetaCommand::UpdateCollection { diff, .. } => Hints::of(diff),
+            MetaCommand::CreateFieldIndex { schema, .. } => Hints::of(schema),
+            MetaCommand::CreateVector { vector, .. } => Hints::of(vector),
             MetaCommand::CreateShardKey { key, placement, .. } => Hints {
                 new_key: Some(key),
                 node_count: Some(placement.len()).filter(|count| *count > 0),
@@ -123,9 +176,8 @@ impl ControlPlane {
         let hints = match command {
             ColdCommand::CreateKey { key, .. } => Hints { new_key: Some(key), ..Hints::default() },
             ColdCommand::Wake { .. } => Hints { is_wake: true, ..Hints::default() },
-            ColdCommand::Fork { .. } | ColdCommand::Restore { .. } | ColdCommand::RestoreKeys { .. } => {
-                Hints::default()
-            }
+            ColdCommand::Fork { config, .. } => Hints::of(config),
+            ColdCommand::Restore { .. } | ColdCommand::RestoreKeys { .. } => Hints::default(),
             ColdCommand::BeginOffload { .. }
             | ColdCommand::FinishOffload { .. }
             | ColdCommand::AbortOffload { .. }
@@ -138,12 +190,16 @@ impl ControlPlane {
 
     /// A command that fails changes nothing, and its caller gets that error from the log.
     fn admit(&self, hints: &Hints<'_>, apply: &dyn Fn(&mut MetaState, u64)) -> Result<Admitted, Error> {
+        let bytes_max = self.memory.part(STATE_ONE_IN, usize::MAX);
+        if hints.command_bytes > bytes_max {
+            return Err(Error::SettingsTooLarge { bytes_max });
+        }
         if !hints.is_wake {
             quiver_meter::check_room_for_copy().map_err(Error::NoRequestMemory)?;
         }
-        let growth = self.state_growth.lock();
+        let mut size = self.state_size.lock();
         // In this order, no other change is missed.
-        let (pending, before) = (growth.get(), self.meta.state());
+        let (pending, before) = (size.pending.get(), self.meta.state());
         let mut after = MetaState::clone(&before);
         apply(&mut after, self.meta_index() + 1);
         let (old, new) = after.changed_collections(&before);
@@ -158,8 +214,7 @@ impl ControlPlane {
         let is_twice = |one: &&Collection| {
             CollectionName::is_restoring(&one.name) || one.copy().is_some_and(|copy| copy.is_in_place)
         };
-        let bytes_max = self.memory.part(STATE_ONE_IN, usize::MAX);
-        if added > 0 && pending + state_bytes(&after) > bytes_max * if new.iter().any(is_twice) { 2 } else { 1 } {
+        if added > 0 && pending + size.of(&after) > bytes_max * if new.iter().any(is_twice) { 2 } else { 1 } {
             return Err(Error::SettingsTooLarge { bytes_max });
         }
 
@@ -168,17 +223,20 @@ impl ControlPlane {
         let in_shards =
             |changed: &[&Collection]| changed.iter().map(|one| replica_bytes(one, node_count)).sum::<usize>();
         let own_share = in_shards(&new).saturating_sub(in_shards(&old)) / node_count;
+        let is_full = own_share > 0 && self.memory.used_bytes() + own_share as u64 > replica_bytes_max(&self.memory);
         // Requests that are under way keep the old version of a collection, so its copies count even if it does not grow.
         let (account, bytes) = (self.memory.budget().open(), own_share + STATE_COPIES * changed_bytes);
         match account.reserve(bytes as u64) {
             Err(refusal) if bytes > SMALL_BYTES => Err(Error::NoRequestMemory(refusal)),
-            _ if own_share > 0
-                && !hints.is_wake
-                && self.memory.used_bytes() + own_share as u64 > replica_bytes_max(&self.memory) =>
-            {
-                Err(Error::OutOfMemory)
-            }
-            _ => Ok(Admitted { _account: account, _in_state: growth.add(added), is_large: own_share > SMALL_BYTES }),
+            _ if is_full && !hints.is_wake => Err(Error::OutOfMemory),
+            _ if is_full && node_count == 1 => Err(Error::NoRoomToWake {
+                why: "the node has no memory for more active shards; offload some".to_owned(),
+            }),
+            _ => Ok(Admitted {
+                _account: account,
+                _in_state: size.pending.add(added),
+                is_large: own_share > SMALL_BYTES,
+            }),
         }
     }
 
@@ -192,16 +250,6 @@ impl ControlPlane {
 /// Returns how much may be in use with new replicas, as in [`Memory::is_short_for_replicas`].
 fn replica_bytes_max(memory: &Memory) -> u64 {
     memory.short_bytes().midpoint(memory.limit_bytes())
-}
-
-/// Returns what the aliases, and the unusually large parts of all collections, take in the state.
-fn state_bytes(state: &MetaState) -> usize {
-    let of_collection = |one: &Collection| {
-        let cold = state.cold_parts(one).into_iter().flat_map(|parts| parts.iter());
-        let keys = cold.filter_map(|(key, _)| key.as_ref()).chain(one.shard_keys.keys());
-        settings_bytes(one) + keys.map(long_key_bytes).sum::<usize>()
-    };
-    alias_bytes(state) + state.collections().map(|one| of_collection(one)).sum::<usize>()
 }
 
 fn alias_bytes(state: &MetaState) -> usize {
@@ -218,9 +266,12 @@ fn longest_new_name(actions: &[AliasAction]) -> usize {
 fn settings_bytes(collection: &Collection) -> usize {
     let config = &collection.config;
     let metadata = config.metadata.as_ref().map_or(0, |metadata| parsed_bytes(&metadata.to_json(), None));
-    let all = serde_json::to_vec(config).map_or(0, |json| parsed_bytes(&json, None));
     let of_copy = collection.copy().map_or(0, |copy| settings_bytes(&copy.collection));
-    all.saturating_sub(ORDINARY_CONFIG_BYTES).max(metadata) + of_copy
+    parsed_size(config).saturating_sub(ORDINARY_CONFIG_BYTES).max(metadata) + of_copy
+}
+
+fn parsed_size(settings: &impl Serialize) -> usize {
+    serde_json::to_vec(settings).map_or(0, |json| parsed_bytes(&json, None))
 }
 
 fn long_key_bytes(key: &ShardKey) -> usize {
@@ -238,11 +289,14 @@ fn replica_bytes(collection: &Collection, node_count: usize) -> usize {
         true => of_part(None, collection.shards.len()),
         false => collection.shard_keys.iter().map(|(key, shards)| of_part(Some(key), shards.len())).sum(),
     };
-    own + match (collection.copy(), &collection.resharding) {
-        (Some(copy), _) => replica_bytes(&copy.collection, node_count),
-        (None, Some(resharding)) => of_part(resharding.key.as_ref(), resharding.children.len()),
-        (None, None) => 0,
-    }
+    let dimensions = BTreeSet::from_iter(config.vectors.by_name.values().map(|params| params.dim as usize));
+    let rotations = node_count * ROTATION_BYTES * dimensions.into_iter().sum::<usize>();
+    own + rotations
+        + match (collection.copy(), &collection.resharding) {
+            (Some(copy), _) => replica_bytes(&copy.collection, node_count),
+            (None, Some(resharding)) => of_part(resharding.key.as_ref(), resharding.children.len()),
+            (None, None) => 0,
+        }
 }
 
 /// Returns what these settings take in one shard.
@@ -255,7 +309,7 @@ fn config_bytes(config: &CollectionConfig) -> usize {
 
 fn field_bytes(path: &Path, schema: &FieldIndexSchema) -> usize {
     let stopwords = if let FieldIndexKind::Text(params) = &schema.kind { params.stopwords.as_ref() } else { None };
-    let words = stopwords.into_iter().flat_map(|stopwords| &stopwords.custom);
+    let words = stopwords.into_iter().flat_map(|stopwords| stopwords.custom.iter().chain(&stopwords.languages));
     path_bytes(path) + words.map(|word| STOPWORD_BYTES + NAME_COPIES * word.len()).sum::<usize>()
 }
 

@@ -512,7 +512,8 @@ impl Topology {
             why: format!("shard {id} does not belong to its collection any more"),
         })?;
         let (name, number) = (&collection.name, collection.shard_number(id));
-        let _pending = self.opening_bytes.admit_replica(&self.memory, &collection.owner_of(id).config)?;
+        let config = &collection.owner_of(id).config;
+        let _pending = self.opening_bytes.admit_replica(&self.memory, config, !self.logs.contains(id))?;
         let woken = self.meta.state().woken(id).cloned();
         let founding = self.load_origin(id).await?;
         let checks_unread = self.points.faults().damage().is_some() && self.has_only_replica(id);
