@@ -13,8 +13,8 @@ use quiver_text::{Tokenizer, runs};
 use super::{Scope, TextFields, clauses};
 use crate::index::FieldSpec;
 
-/// A condition takes this much, and each of its predicates as much again.
-const CONDITION_BYTES: usize = 2 * size_of::<super::Check<'_>>();
+const CONDITION_BYTES: usize = size_of::<super::Check<'_>>();
+const PREDICATE_BYTES: usize = 3 * CONDITION_BYTES;
 /// A list is sorted in a copy, and the lists of alternatives are joined in another one.
 const LIST_COPIES: usize = 2;
 /// A token takes this much, and so many times its length.
@@ -95,7 +95,7 @@ fn field_bytes(
             Ok(scratch + if is_rewritten { LOGGED_COPIES * (bytes + count * path_bytes(&field.key)) } else { bytes })
         }
     };
-    field.predicates.iter().map(|predicate| Ok(CONDITION_BYTES + of_predicate(predicate)?)).sum()
+    field.predicates.iter().map(|predicate| Ok(PREDICATE_BYTES + of_predicate(predicate)?)).sum()
 }
 
 /// Returns the number of tokens in the text of a condition, and their total length.

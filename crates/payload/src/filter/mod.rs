@@ -366,7 +366,7 @@ fn requirements(mut checks: Vec<Check<'_>>) -> Vec<Check<'_>> {
 /// for another value.
 fn alternatives<'a>(conditions: &'a [Condition], scope: &Scope<'a>) -> Vec<Check<'a>> {
     let mut by_key: BTreeMap<&Path, Vec<ValueTest<'a>>> = BTreeMap::new();
-    let mut checks = Vec::new();
+    let mut checks = Vec::with_capacity(conditions.iter().filter(|one| !matches!(one, Condition::Field(_))).count());
     for condition in conditions {
         match Check::new(condition, scope) {
             Check::Field { key, test: FieldTest::Some(tests) } => by_key.entry(key).or_default().extend(tests),
