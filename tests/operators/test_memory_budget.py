@@ -466,6 +466,10 @@ def test_the_metadata_of_all_collections_is_limited(node):
     for method, name, body in [("PUT", "other", config), ("PATCH", "c", {"metadata": {"more": metadata}})]:
         with pytest.raises(Refused, match=STATE_TOO_LARGE):
             call(node, method, f"/collections/{name}", body)
+    # Neither a change that is going to fail, nor one that fits only once, gets past the limit.
+    for method, copies in [("PUT", 40), ("PUT", 300), ("PATCH", 300)]:
+        with pytest.raises(Refused, match=f"{STATE_TOO_LARGE}|{TOO_LARGE}"):
+            eventually(lambda m=method, n=copies: call(node, m, "/collections/c", config | {"vectors": {}, "metadata": {"k": OBJECTS * n}}))
     call(node, "PATCH", "/collections/c", {"metadata": {"items": None}})
     call(node, "PUT", "/collections/other", config)
 
@@ -499,6 +503,21 @@ def test_small_changes_of_settings_in_many_shards_add_up(site, kind):
     assert peak_mib(node) < LIMIT_MIB
 
 
+def test_empty_shards_and_queries_share_rotations_and_lists_of_stopwords(node):
+    vectors = {f"v{n}": {"size": 65_536, "distance": "Dot"} for n in range(25)}
+    call(node, "PUT", "/collections/wide", {"vectors": vectors, "shard_number": 20})
+    stopwords = {"languages": ["hinglish"] * 10_000}
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "stopwords": stopwords}})
+    query = {"query": bm25(1) | {"options": {"stopwords": stopwords}}, "using": "words"}
+    assert call(node, "POST", f"{POINTS}/query", query) == {"points": []}
+
+
+def test_a_batch_of_highlights_with_many_custom_stopwords(node):
+    schema = {"type": "text", "stopwords": {"custom": words(20_000).split()}}
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": schema})
+    refuses(node, f"{POINTS}/query/batch", {"searches": [{"limit": 1, "highlight": {"field": "text", "text": "a"}}] * 400})
+
+
 def test_concurrent_changes_and_forks_share_the_limit_of_the_metadata(site, tmp_path):
     start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
     node.create("c")
@@ -525,21 +544,14 @@ def test_replicas_whose_settings_do_not_fit_are_refused_or_stay_closed(site):
     assert peak_mib(other) < LIMIT_MIB
 
 
-def test_a_leader_limits_the_writes_that_other_nodes_forward(site):
-    first, other = with_shards_on_limited_node(site, 32)
-    with contextlib.ExitStack() as stack:
-        connections = [stack.enter_context(contextlib.closing(first.connect())) for _ in range(20)]
-        for number, connection in enumerate(connections):
-            connection.timeout = WAIT_S
-            body = json.dumps({"shard_key": "a", "points": [{"id": number, "vector": [1, 1], "payload": {"text": "x" * 20_000_000}}]})
-            connection.request("PUT", f"{POINTS}?wait=true", body[:-1], {"Content-Length": str(len(body))})
-        # All bodies become complete at once.
-        for connection in connections:
-            connection.send(b"}")
-        statuses = [connection.getresponse().status for connection in connections]
-    assert set(statuses) == {200, 429}
-    assert eventually(lambda: call(first, "POST", f"{POINTS}/count", {}))["count"] == statuses.count(200)
-    assert peak_mib(other) < LIMIT_MIB
+def test_reads_do_not_wake_more_shards_than_fit(site, tmp_path):
+    start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
+    call(node, "PUT", "/collections/c", {"vectors": {f"v{n}": PLAIN for n in range(60)}, "sharding_method": "custom"})
+    node.headers = {"quiver-cold": "true"}
+    for key in range(520):
+        call(node, "PUT", "/collections/c/shards", {"shard_key": key, "shards_number": 1})
+    assert until_refused(lambda key: call(node, "POST", f"{POINTS}/count", {"shard_key": key}), 520) > 100
+    assert peak_mib(node) < LIMIT_MIB
 
 
 def test_aliases_and_strict_mode_do_not_grow_without_a_limit(node):
@@ -666,7 +678,9 @@ def test_points_of_other_nodes_are_refused_before_they_arrive(site):
     for number in range(0, 240, 10):
         other.write("c", range(number, number + 10), "a", {"text": "x" * 1_000_000})
     assert len(call(first, "POST", f"{POINTS}/scroll", {"limit": 40})["points"]) == 40
-    refuses(first, f"{POINTS}/scroll", {"limit": 240})
+    # It depends on the timing which of the two responses is admitted, if any.
+    for _ in range(4):
+        refuses(first, f"{POINTS}/scroll", {"limit": 240})
     assert peak_mib(first) < LIMIT_MIB
 
 

@@ -144,7 +144,8 @@ impl Engine {
         let read = || self.read_remote_after_barrier((route.collection_of(shard.id), shard), asked, options);
         let together = route.context.remote_reads.read().await;
         match read().await {
-            Err(Error::Overloaded(Overload::Answers)) => quiver_meter::check()?,
+            // The other reads may also have made the other node's budget seem too small for this one.
+            Err(Error::Overloaded(Overload::Answers) | Error::RequestTooLarge { .. }) => quiver_meter::check()?,
             outcome => return outcome,
         }
         drop(together);
@@ -406,14 +407,17 @@ async fn read_replica(
     drop(request);
     quiver_meter::disown(body.capacity());
     // The transport and the decoding copy a response as often as the log copies a request.
-    let reservation = (!is_small).then(|| Arc::new((memory.request(), OnceLock::new())));
+    let reservation = Arc::new((memory.request(), OnceLock::new()));
     let exchange = pin!(async {
-        let Some(reservation) = reservation.clone() else { return clients.read(peer, body, within).await };
+        if is_small && let Some(answer) = clients.read_on_stream(peer, &body, within).await? {
+            return Ok(answer);
+        }
+        let reservation = Arc::clone(&reservation);
         let admit = move |bytes| reservation.1.get_or_init(|| reservation.0.add_body(bytes)).is_ok();
-        Box::pin(clients.call_admitting(peer, body, within, admit)).await
+        Box::pin(clients.call_admitting(peer, body, until.saturating_duration_since(Instant::now()), admit)).await
     });
     let answer = quiver_meter::uncharged(exchange).await;
-    if let Some(Err(refusal)) = reservation.as_ref().and_then(|reservation| reservation.1.get()) {
+    if let Some(Err(refusal)) = reservation.1.get() {
         return Err(ReplicaFailure::NoRoom((*refusal).into()));
     }
     let answer = answer.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;

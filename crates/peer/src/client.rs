@@ -48,8 +48,6 @@ const HEARTBEAT_BATCH_TIMEOUT: Duration = Duration::from_secs(3);
 const HEARTBEAT_BATCH_MAX: usize = 1_024;
 /// A larger read is sent as a separate call, because it would delay those behind it on a stream.
 const STREAMED_BYTES_MAX: usize = 64 << 10;
-/// The buffers of a stream never shrink on either node, so it is replaced after a larger response.
-const KEPT_BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// What to do if the address has no port for other nodes, but for clients.
 const WRONG_PORT: &str = "that port is for clients: nodes listen for each other on `cluster.p2p.port`, by default 6335";
@@ -299,19 +297,25 @@ impl PeerClients {
 
     /// Like [`PeerClients::call`], but cheaper for frequent small requests. The request may be executed twice.
     pub async fn read(&self, to: &Peer, body: Vec<u8>, within: Duration) -> Result<Vec<u8>, TransportError> {
-        let (began, node) = (Instant::now(), to.id);
-        if body.len() <= STREAMED_BYTES_MAX
-            && let Some(exchange) = self.exchange(to)
-        {
-            let answer = timeout(within, exchange.call(new_call(node, body.clone(), within))).await;
-            if let Some(answer) = answer.map_err(|_| late(node, within))? {
-                if matches!(&answer.outcome, Some(Outcome::Body(body)) if body.len() > KEPT_BUFFER_BYTES_MAX) {
-                    self.exchanges.lock().retain(|_, other| !Arc::ptr_eq(other, &exchange));
-                }
-                return from_answer(node, Ok(answer));
-            }
+        let began = Instant::now();
+        match self.read_on_stream(to, &body, within).await? {
+            Some(answer) => Ok(answer),
+            None => Box::pin(self.call(to, body, within.saturating_sub(began.elapsed()))).await,
         }
-        Box::pin(self.call(to, body, within.saturating_sub(began.elapsed()))).await
+    }
+
+    /// The first step of [`PeerClients::read`]. It returns `None` if the request needs a call of its own, as for a large response.
+    pub async fn read_on_stream(
+        &self,
+        to: &Peer,
+        body: &[u8],
+        within: Duration,
+    ) -> Result<Option<Vec<u8>>, TransportError> {
+        let Some(exchange) = (body.len() <= STREAMED_BYTES_MAX).then(|| self.exchange(to)).flatten() else {
+            return Ok(None);
+        };
+        let answer = timeout(within, exchange.call(new_call(to.id, body.to_vec(), within))).await;
+        answer.map_err(|_| late(to.id, within))?.map(|answer| from_answer(to.id, Ok(answer))).transpose()
     }
 
     /// Returns how many of this node's reads another node is working on, or a large number if its connection has just failed.

@@ -18,9 +18,13 @@ use tonic::{Status, Streaming};
 
 use crate::client::{Client, Connection};
 use crate::pb;
+use crate::pb::answer::Outcome;
 
 /// The most requests in flight on one stream. The caller sends further ones as separate calls.
 const IN_FLIGHT_MAX: usize = 1_024;
+/// A larger answer is left out, so the client repeats the request as a call, whose response it can refuse by its size. The buffers of a
+/// stream would also never shrink again.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// How long after the end of a stream the next one is opened. Nodes of earlier versions refuse each attempt.
 const REOPEN_AFTER: Duration = Duration::from_secs(1);
 
@@ -74,7 +78,7 @@ impl Exchange {
         exchange
     }
 
-    /// Returns the response, or `None` if the stream is full or has ended. The request may have been executed in either case.
+    /// Returns the response, or `None` if it is too large, or if the stream is full or has ended. The request may have been executed.
     pub(crate) async fn call(&self, call: pb::Call) -> Option<pb::Answer> {
         let (caller, answer) = oneshot::channel();
         let number = {
@@ -126,7 +130,8 @@ pub(crate) fn serve<F: Future<Output = (pb::Answer, Option<Account>)> + Send + '
                         let (answer, responses) = (answer(call), &responses);
                         let (respond, handle) = abortable(async move {
                             let (answer, account) = answer.await;
-                            responses.send((pb::NumberedAnswer { number, answer: Some(answer) }, account)).await
+                            let is_large = matches!(&answer.outcome, Some(Outcome::Body(body)) if body.len() > ANSWER_BYTES_MAX);
+                            responses.send((pb::NumberedAnswer { number, answer: (!is_large).then_some(answer) }, account)).await
                         });
                         cancel.insert(number, handle);
                         running.push(respond.map(move |_| number));

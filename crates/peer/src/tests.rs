@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use quiver_meter::Budget;
 use quiver_model::ShardId;
 use quiver_raft::testing::{SHARD, TestMachine, open_logs, settings};
 use quiver_raft::{Change, Group, Message, Node, Peer, Settings, SnapshotFiles, Transport, TransportError};
@@ -590,4 +591,49 @@ async fn reads_share_a_stream_that_passes_on_cancellations_and_ends_with_the_ser
     serving.abort();
     until_references(1).await;
     assert!(clients.read(&peer, vec![1], within).await.is_err());
+}
+
+struct EchoWithin(Arc<Budget>);
+
+impl RequestHandler for EchoWithin {
+    fn answer(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Echo.answer(body, within)
+    }
+
+    fn fetch(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<AnswerStream, String>> {
+        Echo.fetch(body, within)
+    }
+
+    fn budget(&self) -> Option<Arc<Budget>> {
+        Some(Arc::clone(&self.0))
+    }
+}
+
+#[tokio::test]
+async fn large_proposals_and_responses_count_in_the_budget() {
+    const BYTES: usize = 40 << 20;
+    let (folder, budget, within) =
+        (tempfile::tempdir().unwrap(), Arc::new(Budget::new(100 << 20)), Duration::from_secs(60));
+    let node = Arc::new(Node::new(open_logs(folder.path()), settings()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = Peer { id: node.id().unwrap(), address: listener.local_addr().unwrap().to_string() };
+    let (parts, stop) = ((node, Arc::new(EchoWithin(Arc::clone(&budget))) as _), std::future::pending());
+    let serving = tokio::spawn(serve(connections(listener), parts, Arc::new(TestJoinHandler), credentials(), stop));
+    let clients = PeerClients::new(peer_settings(), Arc::default());
+    let is_refused = async |kind| {
+        let answer = clients.ask(&peer, Message { shard: SHARD, kind, body: vec![0; BYTES] }, within).await;
+        // The node has no group, which it tells those that it has received.
+        assert!(matches!(answer, Ok(_) | Err(TransportError::Unreachable { .. })), "{answer:?}");
+        answer.is_ok_and(|body| body == quiver_raft::overload_response(SHARD))
+    };
+    assert!(!is_refused(MessageKind::Propose).await);
+    let other = budget.open();
+    other.reserve(10 << 20).unwrap();
+    assert!(is_refused(MessageKind::Propose).await && !is_refused(MessageKind::Append).await);
+    drop(other);
+
+    let watched = Arc::clone(&budget);
+    let is_charged = move |_| watched.held_bytes() >= BYTES as u64;
+    assert_eq!(clients.call_admitting(&peer, vec![7; BYTES], within, is_charged).await.unwrap().len(), BYTES);
+    serving.abort();
 }
