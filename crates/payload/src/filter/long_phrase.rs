@@ -8,10 +8,7 @@ use quiver_model::filter::{Match, Predicate};
 use quiver_text::{composed, runs};
 
 use super::ValueTest;
-use crate::index::FieldSpec;
-
-/// A longer text in a condition is not split into all of its tokens, as long as that can be avoided.
-pub(crate) const LONG_TEXT_BYTES: usize = 16 << 10;
+use crate::index::{FieldSpec, LONG_TEXT_BYTES};
 
 pub(super) struct LongPhrase<'a> {
     predicate: &'a Predicate,

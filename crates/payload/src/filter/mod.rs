@@ -22,7 +22,6 @@ use std::sync::Arc;
 use serde_json::Value;
 
 pub use self::logged::{for_log, rewrite_for_log};
-pub(crate) use self::long_phrase::LONG_TEXT_BYTES;
 use self::long_phrase::LongPhrase;
 pub use self::memory::{FilterUse, is_small, working_bytes};
 pub use self::value::ValueTest;

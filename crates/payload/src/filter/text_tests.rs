@@ -117,7 +117,7 @@ fn a_condition_in_the_log_keeps_the_meaning_that_it_has_for_all_releases() {
 #[test]
 fn a_long_phrase_is_found_in_a_text_that_has_no_other_words() {
     let phrase = Vec::from_iter((0..4_000).map(|n| format!("w{n}"))).join(" ");
-    assert!(phrase.len() > LONG_TEXT_BYTES);
+    assert!(phrase.len() > crate::index::LONG_TEXT_BYTES);
     let params =
         TextParams { tokenizer: Some(TokenizerKind::Prefix), phrase_matching: Some(true), ..TextParams::default() };
     let (filter, longer, changed) =

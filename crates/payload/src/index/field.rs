@@ -21,7 +21,6 @@ use super::meter::Meter;
 use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues, Values, is_plain};
 use super::token_index::{Bm25Scoring, TextStats, TokenIndex};
-use crate::filter::LONG_TEXT_BYTES;
 use quiver_text::FuzzyWord;
 
 /// A field index of one shard.
@@ -758,6 +757,9 @@ impl FieldIndex {
         kind + sets.map(Usage::of_set).sum()
     }
 }
+
+/// A longer text in a condition is not split into all of its tokens, as long as that can be avoided.
+pub(crate) const LONG_TEXT_BYTES: usize = 16 << 10;
 
 /// Returns the whole words at the beginning of a text. They narrow down the candidates well enough, and their tokens take little memory.
 fn first_words(text: &str) -> &str {

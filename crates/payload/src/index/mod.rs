@@ -27,6 +27,7 @@ mod tokens;
 mod zones;
 
 pub use checkpoint::{FieldWriter, PIECE_SLOTS, RestoringField};
+pub(crate) use field::LONG_TEXT_BYTES;
 pub use field::{Answer, FieldIndex, Order};
 pub use image::ImageWriter;
 pub use meter::Meter;

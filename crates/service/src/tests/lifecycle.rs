@@ -32,7 +32,7 @@ async fn writes_wait_while_the_index_is_too_far_behind() {
 async fn without_memory_new_points_need_the_places_of_deleted_ones() {
     let folder = tempfile::tempdir().unwrap();
     let mut small = ServiceSettings::small(folder.path());
-    let memory = Arc::new(Memory::new(1_000, 90));
+    let memory = Arc::new(Memory::new(1_000 << 20, 90));
     small.node.memory = Arc::clone(&memory);
     let fixture = Fixture { service: Service::open(small).await.unwrap(), folder };
     fixture.create("c", config(1, &[("", 1, Metric::Dot)])).await;
@@ -46,7 +46,7 @@ async fn without_memory_new_points_need_the_places_of_deleted_ones() {
     };
     index("n").await.unwrap();
 
-    memory.record(1_000);
+    memory.record(1_000 << 20);
     let refused = index("m").await;
     assert!(matches!(refused, Err(AdminError::Engine(EngineError::OutOfMemory))), "{refused:?}");
     index("n").await.unwrap();
@@ -66,7 +66,7 @@ async fn without_memory_new_points_need_the_places_of_deleted_ones() {
     assert_eq!(fixture.ids().await, (5..15).collect::<Vec<_>>());
     assert!(is_refused(&write(points(15..16)).await));
 
-    memory.record(500);
+    memory.record(500 << 20);
     write(points(15..16)).await.unwrap();
 }
 
