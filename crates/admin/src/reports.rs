@@ -119,6 +119,7 @@ impl CollectionReport {
 impl Admin {
     /// The collection's configuration and statistics.
     pub async fn collection_report(&self, name: &str) -> Result<CollectionReport, Error> {
+        self.control.check_room_for_metadata(name)?;
         if let Some((collection, figures)) = self.closed_figures(name) {
             return Ok(report(&collection, Some(figures), None, None));
         }

@@ -240,6 +240,12 @@ impl ControlPlane {
         }
     }
 
+    /// Fails if the request has no memory for a response with the `metadata` of a collection.
+    pub fn check_room_for_metadata(&self, name: &str) -> Result<(), Error> {
+        let bytes = self.meta.state().collection(name).map_or(0, |one| metadata_bytes(&one.config));
+        quiver_meter::expect((STATE_COPIES * bytes) as u64, u64::MAX).map_err(Error::NoRequestMemory)
+    }
+
     /// Fails if the request has no memory for a list of all aliases and its response.
     pub fn check_room_for_aliases(&self) -> Result<(), Error> {
         quiver_meter::expect((STATE_COPIES * alias_bytes(&self.meta.state())) as u64, u64::MAX)
@@ -265,9 +271,12 @@ fn longest_new_name(actions: &[AliasAction]) -> usize {
 
 fn settings_bytes(collection: &Collection) -> usize {
     let config = &collection.config;
-    let metadata = config.metadata.as_ref().map_or(0, |metadata| parsed_bytes(&metadata.to_json(), None));
     let of_copy = collection.copy().map_or(0, |copy| settings_bytes(&copy.collection));
-    parsed_size(config).saturating_sub(ORDINARY_CONFIG_BYTES).max(metadata) + of_copy
+    parsed_size(config).saturating_sub(ORDINARY_CONFIG_BYTES).max(metadata_bytes(config)) + of_copy
+}
+
+fn metadata_bytes(config: &CollectionConfig) -> usize {
+    config.metadata.as_ref().map_or(0, |metadata| parsed_bytes(&metadata.to_json(), None))
 }
 
 fn parsed_size(settings: &impl Serialize) -> usize {
