@@ -678,9 +678,7 @@ def test_points_of_other_nodes_are_refused_before_they_arrive(site):
     for number in range(0, 240, 10):
         other.write("c", range(number, number + 10), "a", {"text": "x" * 1_000_000})
     assert len(call(first, "POST", f"{POINTS}/scroll", {"limit": 40})["points"]) == 40
-    # It depends on the timing which of the two responses is admitted, if any.
-    for _ in range(4):
-        refuses(first, f"{POINTS}/scroll", {"limit": 240})
+    refuses(first, f"{POINTS}/scroll", {"limit": 240})
     assert peak_mib(first) < LIMIT_MIB
 
 

@@ -144,8 +144,9 @@ impl Engine {
         let read = || self.read_remote_after_barrier((route.collection_of(shard.id), shard), asked, options);
         let together = route.context.remote_reads.read().await;
         match read().await {
-            // The other reads may also have made the other node's budget seem too small for this one.
-            Err(Error::Overloaded(Overload::Answers) | Error::RequestTooLarge { .. }) => quiver_meter::check()?,
+            Err(Error::Overloaded(Overload::Answers)) => quiver_meter::check()?,
+            // The other reads may have made the budget seem too small for this one. Points are instead fetched in smaller pieces.
+            Err(Error::RequestTooLarge { .. }) if !matches!(A::KIND, ReadKind::Get) => quiver_meter::check()?,
             outcome => return outcome,
         }
         drop(together);

@@ -593,11 +593,12 @@ async fn reads_share_a_stream_that_passes_on_cancellations_and_ends_with_the_ser
     assert!(clients.read(&peer, vec![1], within).await.is_err());
 }
 
+/// Answers with the request, or with 5 MiB if that is empty.
 struct EchoWithin(Arc<Budget>);
 
 impl RequestHandler for EchoWithin {
     fn answer(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<Vec<u8>, String>> {
-        Echo.answer(body, within)
+        Echo.answer(if body.is_empty() { vec![0; 5 << 20] } else { body }, within)
     }
 
     fn fetch(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<AnswerStream, String>> {
@@ -631,6 +632,11 @@ async fn large_proposals_and_responses_count_in_the_budget() {
     other.reserve(10 << 20).unwrap();
     assert!(is_refused(MessageKind::Propose).await && !is_refused(MessageKind::Append).await);
     drop(other);
+
+    // A large response is not sent on the stream, where its receiver could not refuse it.
+    assert_eq!(clients.read_on_stream(&peer, &[1], within).await.unwrap(), Some(vec![1]));
+    assert_eq!(clients.read_on_stream(&peer, &[], within).await.unwrap(), None);
+    assert_eq!(clients.read(&peer, Vec::new(), within).await.unwrap().len(), 5 << 20);
 
     let watched = Arc::clone(&budget);
     let is_charged = move |_| watched.held_bytes() >= BYTES as u64;
