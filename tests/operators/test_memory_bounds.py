@@ -288,6 +288,26 @@ def test_a_highlight_of_many_conditions_that_match_everywhere(site):
     assert one[0]["highlight"]["matches"]
 
 
+def nested(key, *conditions):
+    return {"nested": {"key": key, "filter": {"must": list(conditions)}}}
+
+
+def test_nested_conditions_do_not_copy_a_long_outer_key(site):
+    node, key, word = create(site, 1, {"a": [{"t": "a"}]}), "k" * 3_000_000, {"key": "t", "match": {"text": "a"}}
+    deep = word
+    for _ in range(29):
+        deep = nested("a", deep)
+    with takes_at_most(node, 70):
+        assert count(node, nested(key, deep)) == 0
+        call(node, "POST", f"{POINTS}/delete?wait=true", {"filter": {"must": [nested(key, deep)]}})
+    with takes_at_most(node, 70):
+        search = {"filter": {"should": [nested("a", word), nested(key, *[word] * 100)]}, "highlight": {"field": f"{key}[].t"}}
+        assert [len(hits) for hits in query_all(node, [search])] == [1]
+    call(node, "PATCH", "/collections/c", {"strict_mode_config": {"enabled": True, "unindexed_filtering_retrieve": False}})
+    with takes_at_most(node, 70), pytest.raises(Refused, match="(?i)index"):
+        count(node, nested(key, deep))
+
+
 def test_a_payload_does_not_grow_without_a_limit(site):
     node = create(site)
     for key in "abcd":

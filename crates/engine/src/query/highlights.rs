@@ -12,7 +12,7 @@ use quiver_model::inference::{Inference, Input, is_bm25};
 use quiver_model::payload::{ResultPayload, Segment};
 use quiver_model::query::{QueryLevel, Ranking, Target};
 use quiver_model::{Condition, Filter, Path, PayloadSelector, QueryRequest, ScoredPoint, Vector};
-use quiver_payload::filter::{ValueTest, without_last_each};
+use quiver_payload::filter::{RelativePath, ValueTest, without_last_each};
 use quiver_payload::index::FieldSpec;
 use quiver_shard::ReadError;
 use quiver_text::{Highlighter, Tokenizer};
@@ -37,16 +37,15 @@ pub(super) struct Highlighting {
     is_fuzzy: bool,
     /// What the search has made of misspelled words.
     pub(super) corrections: Vec<Correction>,
-    /// The text conditions on the field, each with the path as it spells it.
-    conditions: Vec<(Path, Predicate)>,
-    /// The text indexes of those paths.
-    indexes: BTreeMap<Path, Option<FieldSpec>>,
+    /// The text conditions on the field, each with whether its key ends in `[]`.
+    conditions: Vec<(bool, Predicate)>,
+    /// The text indexes of the field, by that spelling.
+    indexes: BTreeMap<bool, Option<FieldSpec>>,
 }
 
 /// A text condition of a filter.
 struct TextCondition<'a> {
-    /// It begins at the root of the payload, also inside `nested`.
-    path: Path,
+    ends_in_each: bool,
     text: &'a str,
     predicate: &'a Predicate,
 }
@@ -76,11 +75,15 @@ pub(super) fn take(
         let (tokenizers, is_fuzzy) = tokenizers(route, root, &request.field)?;
         let conditions = take_conditions(root, &mut request);
         let mut indexes = BTreeMap::new();
-        for (path, _) in &conditions {
-            let spec = |params| FieldSpec::new(path.clone(), FieldIndexKind::Text(params));
-            indexes.entry(path.clone()).or_insert_with(|| text_index(route, path).cloned().map(spec));
+        for &(ends_in_each, _) in &conditions {
+            indexes.entry(ends_in_each).or_insert_with(|| {
+                let mut path = without_last_each(&request.field);
+                path.rest.extend(ends_in_each.then_some(Segment::Each));
+                let params = text_index(route, &path)?.clone();
+                Some(FieldSpec::new(path, FieldIndexKind::Text(params)))
+            });
         }
-        let needed = with_keys(with_payload, indexes.keys().chain([&request.field]));
+        let needed = with_keys(with_payload, std::iter::once(&request.field));
         let with_payload = std::mem::replace(with_payload, needed);
         let corrections = Vec::new();
         all.insert(
@@ -92,13 +95,13 @@ pub(super) fn take(
 }
 
 /// Returns the text conditions of a query if the highlight's text ends with theirs, as after [`choose_text`], and removes that end.
-fn take_conditions(root: &QueryLevel, request: &mut HighlightRequest) -> Vec<(Path, Predicate)> {
+fn take_conditions(root: &QueryLevel, request: &mut HighlightRequest) -> Vec<(bool, Predicate)> {
     let conditions = conditions_on(root, &request.field);
     let texts = Vec::from_iter(conditions.iter().map(|condition| condition.text));
     let rest = request.text.as_deref().and_then(|text| text.strip_suffix(&texts.join("\n")));
     let Some(rest) = rest.filter(|rest| rest.is_empty() || rest.ends_with('\n')) else { return Vec::new() };
     request.text = Some(rest.to_owned());
-    conditions.into_iter().map(|condition| (condition.path, condition.predicate.clone())).collect()
+    conditions.into_iter().map(|condition| (condition.ends_in_each, condition.predicate.clone())).collect()
 }
 
 impl Engine {
@@ -132,7 +135,7 @@ impl Highlighting {
         let mut highlighter = Highlighter::new(self.tokenizers, &text.unwrap_or_default(), self.is_fuzzy);
         self.corrections.iter().for_each(|one| highlighter.add_correction(&one.word, &one.spelling));
         let tests =
-            self.conditions.iter().filter_map(|(path, one)| ValueTest::new(one, self.indexes.get(path)?.as_ref()));
+            self.conditions.iter().filter_map(|(each, one)| ValueTest::new(one, self.indexes.get(each)?.as_ref()));
         let tests = Vec::from_iter(tests);
         let patterns = Vec::from_iter(tests.iter().filter_map(ValueTest::pattern));
         for payload in hits.iter().filter_map(|hit| hit.payload.as_ref()) {
@@ -170,7 +173,7 @@ fn tokenizers(route: &CollectionRoute, root: &QueryLevel, field: &Path) -> Resul
             is_fuzzy |= has_typos;
         }
     }
-    let key = keys.iter().find(|key| is_same_field(key, field)).or(keys.first().filter(|_| bm25.is_empty()));
+    let key = keys.iter().find(|key| is_same_field(key, field.into())).or(keys.first().filter(|_| bm25.is_empty()));
     let mut index = key.and_then(|key| text_index(route, key));
     if index.is_none() && bm25.is_empty() {
         let of_collection = vector_models(&route.collection.config).find(|(_, model)| is_bm25(model));
@@ -216,42 +219,34 @@ fn ranking_texts(level: &QueryLevel) -> Vec<&str> {
     inputs.filter_map(|input| if let Input::Text(text) = input { Some(text.as_str()) } else { None }).collect()
 }
 
-fn is_same_field(a: &Path, b: &Path) -> bool {
-    a.first == b.first && without_last_each(a) == without_last_each(b)
+fn is_same_field(key: &Path, field: RelativePath<'_>) -> bool {
+    RelativePath::from(key).without_last_each() == field.without_last_each()
 }
 
 /// Returns the text conditions that a query has on `field`.
 fn conditions_on<'a>(root: &'a QueryLevel, field: &Path) -> Vec<TextCondition<'a>> {
     let mut found = Vec::new();
     for filter in levels(root).into_iter().flat_map(|level| &level.filter) {
-        add_conditions(filter, None, field, &mut found);
+        add_conditions(filter, field.into(), &mut found);
     }
     found
 }
 
-/// Inside `nested`, `array` is the path of the array whose elements the filter tests.
-fn add_conditions<'a>(filter: &'a Filter, array: Option<&Path>, field: &Path, found: &mut Vec<TextCondition<'a>>) {
-    let whole = |key: &Path| {
-        let Some(mut path) = array.map(without_last_each) else { return key.clone() };
-        path.rest.extend([Segment::Each, Segment::Key(key.first.clone())]);
-        path.rest.extend_from_slice(&key.rest);
-        path
-    };
+fn add_conditions<'a>(filter: &'a Filter, field: RelativePath<'_>, found: &mut Vec<TextCondition<'a>>) {
     for condition in
         filter.must.iter().chain(&filter.should).chain(filter.min_should.iter().flat_map(|some| &some.conditions))
     {
         match condition {
-            Condition::Field(condition) if is_same_field(&whole(&condition.key), field) => {
+            Condition::Field(condition) if is_same_field(&condition.key, field) => {
+                let ends_in_each = condition.key.rest.last() == Some(&Segment::Each);
                 for predicate in &condition.predicates {
-                    found.extend(text_of(predicate).map(|text| TextCondition {
-                        path: whole(&condition.key),
-                        text,
-                        predicate,
-                    }));
+                    found.extend(text_of(predicate).map(|text| TextCondition { ends_in_each, text, predicate }));
                 }
             }
-            Condition::Filter(inner) => add_conditions(inner, array, field, found),
-            Condition::Nested { key, filter } => add_conditions(filter, Some(&whole(key)), field, found),
+            Condition::Filter(inner) => add_conditions(inner, field, found),
+            Condition::Nested { key, filter } if let Some(field) = field.inside(key) => {
+                add_conditions(filter, field, found);
+            }
             _ => {}
         }
     }

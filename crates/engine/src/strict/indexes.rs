@@ -7,9 +7,11 @@ use quiver_model::filter::{FieldCondition, Filter, Match, Predicate};
 use quiver_model::formula::{Expression, Formula, Variable};
 use quiver_model::payload::Segment;
 use quiver_model::{Condition, Path, PointId};
+use quiver_payload::filter::{VisibleFields, without_last_each};
 
 /// The field indexes of a collection.
 pub(super) type FieldIndexes = BTreeMap<Path, FieldIndexSchema>;
+type Visible<'a> = VisibleFields<'a, FieldIndexSchema>;
 
 /// What a field index can do for a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,12 +92,12 @@ pub(super) struct Missing {
 
 /// The first field of `filter` that lacks an index.
 pub(super) fn missing_in_filter(indexes: &FieldIndexes, filter: &Filter) -> Option<Missing> {
-    missing_below(indexes, None, filter)
+    missing_below(&Visible::Root(indexes), filter)
 }
 
 /// The first field of `formula` that lacks an index.
 pub(super) fn missing_in_formula(indexes: &FieldIndexes, formula: &Formula) -> Option<Missing> {
-    missing_in_expression(indexes, &formula.expression)
+    missing_in_expression(&Visible::Root(indexes), &formula.expression)
 }
 
 /// The conditions of all clauses of `filter`, without those of inner filters.
@@ -115,44 +117,35 @@ pub(super) fn keys(filter: &Filter) -> Vec<&Path> {
     of_each.collect()
 }
 
-fn missing_below(indexes: &FieldIndexes, prefix: Option<&Path>, filter: &Filter) -> Option<Missing> {
-    conditions(filter).find_map(|condition| missing_in_condition(indexes, prefix, condition))
+fn missing_below(indexes: &Visible<'_>, filter: &Filter) -> Option<Missing> {
+    conditions(filter).find_map(|condition| missing_in_condition(indexes, condition))
 }
 
-fn missing_in_condition(indexes: &FieldIndexes, prefix: Option<&Path>, condition: &Condition) -> Option<Missing> {
+fn missing_in_condition(indexes: &Visible<'_>, condition: &Condition) -> Option<Missing> {
     match condition {
-        Condition::Field(field) => missing(indexes, joined(prefix, &field.key), &needed(field)),
-        Condition::IsEmpty(key) | Condition::IsNull(key) => missing(indexes, joined(prefix, key), &ANY),
-        Condition::Filter(filter) => missing_below(indexes, prefix, filter),
+        Condition::Field(field) => missing(indexes, &field.key, &needed(field)),
+        Condition::IsEmpty(key) | Condition::IsNull(key) => missing(indexes, key, &ANY),
+        Condition::Filter(filter) => missing_below(indexes, filter),
         Condition::Nested { key, filter } => {
-            let mut each = key.clone();
-            if each.rest.last() != Some(&Segment::Each) {
-                each.rest.push(Segment::Each);
-            }
-            missing_below(indexes, Some(&joined(prefix, &each)), filter)
+            let Missing { key: inner, kinds } = missing_below(&indexes.inside(key), filter)?;
+            let mut key = without_last_each(key);
+            key.rest.extend([Segment::Each, Segment::Key(inner.first)].into_iter().chain(inner.rest));
+            Some(Missing { key, kinds })
         }
         Condition::HasId(_) | Condition::HasVector(_) | Condition::Slice { .. } | Condition::Expired(..) => None,
     }
 }
 
-fn joined(prefix: Option<&Path>, key: &Path) -> Path {
-    let Some(prefix) = prefix else { return key.clone() };
-    let mut path = prefix.clone();
-    path.rest.push(Segment::Key(key.first.clone()));
-    path.rest.extend(key.rest.iter().cloned());
-    path
-}
-
 /// No index is missing when none is needed: `any: []` matches nothing.
-fn missing(indexes: &FieldIndexes, key: Path, needed: &[Capability]) -> Option<Missing> {
+fn missing(indexes: &Visible<'_>, key: &Path, needed: &[Capability]) -> Option<Missing> {
     let is_served = |schema: &FieldIndexSchema| needed.iter().any(|capability| capability.is_of(&schema.kind));
-    if needed.is_empty() || indexes.get(&key).is_some_and(is_served) {
+    if needed.is_empty() || indexes.get(key).is_some_and(is_served) {
         return None;
     }
     let mut kinds: Vec<&'static str> = needed.iter().map(|capability| capability.kind()).collect();
     kinds.sort_unstable();
     kinds.dedup();
-    Some(Missing { key, kinds })
+    Some(Missing { key: key.clone(), kinds })
 }
 
 fn needed(field: &FieldCondition) -> Vec<Capability> {
@@ -195,15 +188,15 @@ fn needed_by_texts(texts: &[String]) -> Vec<Capability> {
     }
 }
 
-fn missing_in_expression(indexes: &FieldIndexes, expression: &Expression) -> Option<Missing> {
+fn missing_in_expression(indexes: &Visible<'_>, expression: &Expression) -> Option<Missing> {
     match expression {
         Expression::Variable(Variable::Payload(key)) => {
             let numbers = [Capability::IntegerLookup, Capability::IntegerRange, Capability::Float];
-            missing(indexes, key.clone(), &numbers)
+            missing(indexes, key, &numbers)
         }
-        Expression::Condition(condition) => missing_in_condition(indexes, None, condition),
-        Expression::GeoDistance { to, .. } => missing(indexes, to.clone(), &[Capability::Geo]),
-        Expression::DatetimeKey(key) => missing(indexes, key.clone(), &[Capability::Datetime]),
+        Expression::Condition(condition) => missing_in_condition(indexes, condition),
+        Expression::GeoDistance { to, .. } => missing(indexes, to, &[Capability::Geo]),
+        Expression::DatetimeKey(key) => missing(indexes, key, &[Capability::Datetime]),
         _ => expression.operands().into_iter().find_map(|operand| missing_in_expression(indexes, operand)),
     }
 }

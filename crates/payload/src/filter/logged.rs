@@ -20,7 +20,7 @@ pub fn for_log(filter: &Filter, texts: &TextFields) -> Option<Filter> {
 
 /// Like [`for_log`], without a copy. It returns whether the filter has changed.
 pub fn rewrite_for_log(filter: &mut Filter, texts: &TextFields) -> bool {
-    translate(filter, &Scope { texts, parent: None })
+    translate(filter, &texts.scope())
 }
 
 /// Returns whether some condition had a different meaning in the log.
@@ -33,7 +33,7 @@ fn translate(filter: &mut Filter, scope: &Scope<'_>) -> bool {
             Condition::Filter(inner) => translate(inner, scope),
             Condition::Nested { key, filter } => translate(filter, &scope.inside(key)),
             Condition::Field(field) => {
-                let tokenizer = scope.text_index(&field.key).and_then(|spec| spec.tokenizer());
+                let tokenizer = scope.get(&field.key).and_then(|spec| spec.tokenizer());
                 let logged = tokenizer.and_then(|tokenizer| by_words(field, tokenizer));
                 logged.map(|logged| *condition = Condition::Filter(Box::new(logged))).is_some()
             }

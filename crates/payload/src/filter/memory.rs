@@ -56,12 +56,12 @@ pub fn is_small(filter: &Filter) -> bool {
 
 /// Returns an upper bound of the memory that one evaluation takes beside the filter itself, in a shard with these text indexes.
 pub fn working_bytes(filter: &Filter, texts: &TextFields, usage: FilterUse, stop: &Stop) -> Result<usize, Stopped> {
-    filter_bytes(filter, &Scope { texts, parent: None }, usage, stop)
+    filter_bytes(filter, &texts.scope(), usage, stop)
 }
 
 fn filter_bytes(filter: &Filter, scope: &Scope<'_>, usage: FilterUse, stop: &Stop) -> Result<usize, Stopped> {
     let inside = |condition: &Condition| match condition {
-        Condition::Field(field) => field_bytes(field, scope.text_index(&field.key), usage, stop),
+        Condition::Field(field) => field_bytes(field, scope.get(&field.key).map(AsRef::as_ref), usage, stop),
         Condition::Nested { key, filter } => {
             Ok(2 * path_bytes(key) + filter_bytes(filter, &scope.inside(key), usage, stop)?)
         }

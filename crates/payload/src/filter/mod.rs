@@ -14,6 +14,7 @@
 mod logged;
 mod long_phrase;
 mod memory;
+mod nested_fields;
 mod value;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -24,6 +25,7 @@ use serde_json::Value;
 pub use self::logged::{for_log, rewrite_for_log};
 use self::long_phrase::LongPhrase;
 pub use self::memory::{FilterUse, is_small, working_bytes};
+pub use self::nested_fields::{RelativePath, VisibleFields};
 pub use self::value::ValueTest;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
@@ -71,8 +73,8 @@ impl TextFields {
         TextFields::new(self.0.values().filter(|spec| keys.contains(spec.path.first.as_str())).cloned())
     }
 
-    fn of(&self, path: &Path) -> Option<&FieldSpec> {
-        self.0.get(path).map(AsRef::as_ref)
+    fn scope(&self) -> Scope<'_> {
+        Scope::Root(&self.0)
     }
 }
 
@@ -96,7 +98,7 @@ impl<'a> CompiledFilter<'a> {
     /// Prepares `filter` for the points of a shard with these text indexes.
     pub fn with_texts(filter: &'a Filter, texts: &'a TextFields) -> CompiledFilter<'a> {
         CompiledFilter {
-            clauses: Clauses::new(filter, &Scope { texts, parent: None }),
+            clauses: Clauses::new(filter, &texts.scope()),
             needs_payload: needs_payload(filter),
             payload_keys: payload_keys(filter),
             needs_vectors: needs_vectors(filter),
@@ -277,37 +279,8 @@ impl<'s, N: Node<'s>> Subject<'s, N> {
     }
 }
 
-/// The context of conditions.
-struct Scope<'a> {
-    texts: &'a TextFields,
-    /// Inside `nested`: the path of the elements.
-    parent: Option<Path>,
-}
-
-impl<'a> Scope<'a> {
-    /// `key` as a path from the payload's root.
-    fn whole(&self, key: &Path) -> Path {
-        let Some(parent) = &self.parent else { return key.clone() };
-        let mut whole = parent.clone();
-        whole.rest.push(Segment::Key(key.first.clone()));
-        whole.rest.extend(key.rest.iter().cloned());
-        whole
-    }
-
-    /// Returns the scope inside a `nested` condition.
-    fn inside(&self, key: &Path) -> Scope<'a> {
-        let mut parent = self.whole(&without_last_each(key));
-        parent.rest.push(Segment::Each);
-        Scope { texts: self.texts, parent: Some(parent) }
-    }
-
-    fn text_index(&self, key: &Path) -> Option<&'a FieldSpec> {
-        let Some(parent) = &self.parent else { return self.texts.of(key) };
-        let is_below = |path: &Path| path.first == parent.first && path.rest.starts_with(&parent.rest);
-        // The whole path is a copy of the parent's, which may be long.
-        self.texts.0.keys().any(is_below).then(|| self.texts.of(&self.whole(key)))?
-    }
-}
+/// The text indexes that the conditions of a filter can name.
+type Scope<'a> = VisibleFields<'a, Arc<FieldSpec>>;
 
 /// The path without a final `[]`, which makes no difference where elements of an array are taken.
 pub fn without_last_each(key: &Path) -> Path {
@@ -392,7 +365,7 @@ impl<'a> Check<'a> {
     fn new(condition: &'a Condition, scope: &Scope<'a>) -> Check<'a> {
         match condition {
             Condition::Field(field) => {
-                Check::Field { key: &field.key, test: FieldTest::new(field, scope.text_index(&field.key)) }
+                Check::Field { key: &field.key, test: FieldTest::new(field, scope.get(&field.key).map(Arc::as_ref)) }
             }
             Condition::IsEmpty(key) => Check::Field { key, test: FieldTest::Empty(true) },
             Condition::IsNull(key) => Check::Field { key, test: FieldTest::Null(true) },
