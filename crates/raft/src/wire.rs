@@ -250,7 +250,8 @@ pub(crate) fn encode_command_response(outcome: Result<CommandResponse, ProposeEr
     encode(&answer)
 }
 
-/// Returns the response to a proposal that the leader's node has no room to receive.
+/// Returns the response to a proposal that the leader's node has no room to receive. The sender waits and proposes it again, because other
+/// commands of the same write may have been applied.
 pub fn overload_response(shard: ShardId) -> Vec<u8> {
-    encode_command_response(Err(ProposeError::QueueFull { shard })).unwrap_or_default()
+    encode_command_response(Err(ProposeError::Behind { shard })).unwrap_or_default()
 }
