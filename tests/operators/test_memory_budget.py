@@ -554,6 +554,36 @@ def test_reads_do_not_wake_more_shards_than_fit(site, tmp_path):
     assert peak_mib(node) < LIMIT_MIB
 
 
+def test_shards_with_large_payloads_are_offloaded_woken_and_copied_in_turn(site, tmp_path):
+    start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "sharding_method": "custom"})
+    keys = list(range(8))
+    for key in keys:
+        call(node, "PUT", "/collections/c/shards", {"shard_key": key, "shards_number": 1})
+        node.write("c", [key], key, {"text": "x" * 30_000_000})
+    with takes_at_most(node, 150):
+        call(node, "POST", "/collections/c/offload", {})
+    with takes_at_most(node, 150):
+        assert call(node, "POST", f"{POINTS}/count", {"filter": {"must": {"has_id": keys}}, "shard_key": keys})["count"] == 8
+    call(node, "PUT", "/collections/copy", {"init_from": {"collection": "c"}})
+    assert len(call(node, "GET", "/collections/copy/points/7")["payload"]["text"]) == 30_000_000
+    assert peak_mib(node) < LIMIT_MIB
+
+
+def test_the_first_values_of_many_indexes_in_many_shards(site):
+    start(node := limited(site.node()))
+    payload = {f"f{n}": "a" for n in range(400)}
+    call(node, "PUT", "/collections/c", {"vectors": PLAIN, "sharding_method": "custom"})
+    for field in payload:
+        call(node, "PUT", "/collections/c/index", {"field_name": field, "field_schema": "keyword"})
+    call(node, "PUT", "/collections/c/shards", {"shard_key": "a", "shards_number": 100})
+    points = [{"id": n, "vector": [n, 1], "payload": payload} for n in range(400)]
+    with pytest.raises(Refused, match="507"):
+        call(node, "PUT", f"{POINTS}?wait=true", {"points": points, "shard_key": "a"})
+        pytest.fail(f"the write was accepted, and the node has used {peak_mib(node)} MiB")
+    assert peak_mib(node) < LIMIT_MIB
+
+
 def test_aliases_and_strict_mode_do_not_grow_without_a_limit(node):
     def names(number):
         return [f"{number}_{n:x<200}" for n in range(20_000)]
@@ -637,6 +667,17 @@ def test_the_reads_of_one_request_do_not_refuse_each_other_on_another_node(site)
     first, _ = with_shards_on_limited_node(site, 6)
     first.write("c", range(20), "a", {"tag": 1})
     assert count(first, {"should": [{}] * 500_000}) == 20
+
+
+def test_the_commands_of_one_write_do_not_refuse_each_other_on_another_node(site):
+    """The other node has room for only some of them at a time."""
+    first, other = with_shards_on_limited_node(site, 12)
+    call(first, "PUT", "/collections/ballast", {"vectors": {f"v{n}": PLAIN for n in range(1_000)}, "sharding_method": "custom"})
+    call(first, "PUT", "/collections/ballast/shards", {"shard_key": "a", "shards_number": 18, "placement": [other.peer_id()]})
+    first.write("c", range(100), "a", {"tag": 1})
+    others = {"must_not": {"key": "tag", "match": {"value": "x" * 5_000_000}}}
+    call(first, "POST", f"{POINTS}/delete?wait=true", {"filter": others, "shard_key": "a"})
+    assert first.ids("c") == []
 
 
 def delete_by_long_text(node, name, size):

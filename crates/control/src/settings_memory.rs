@@ -4,16 +4,16 @@
 //! whatever kind of change it is. The sizes here were measured.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use quiver_cluster::{ColdCommand, Collection, MetaCommand, MetaState, NodeState, ReshardingCommand};
-use quiver_core::memory::{Memory, Resident};
+use quiver_core::memory::{Memory, Pending, PendingBytes, Resident};
 use quiver_meter::Account;
 use quiver_model::collection::{AliasAction, CollectionName, Expiry, ShardKey};
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema};
 use quiver_model::payload::{Segment, parsed_bytes};
 use quiver_model::{CollectionConfig, Path};
+use quiver_shard::FIRST_VALUE_BYTES;
 use serde::Serialize;
 
 use crate::{ControlPlane, Error};
@@ -41,45 +41,21 @@ const ALIAS_BYTES: usize = 64;
 const ORDINARY_CONFIG_BYTES: usize = 64 << 10;
 const ORDINARY_KEY_BYTES: usize = 256;
 
-/// A sum of bytes that are about to be used.
-#[derive(Default)]
-pub(crate) struct PendingBytes(Arc<AtomicUsize>);
-
-/// A part of [`PendingBytes`], until it is dropped.
-pub(crate) struct Pending(Arc<AtomicUsize>, usize);
-
-impl PendingBytes {
-    fn get(&self) -> usize {
-        self.0.load(Ordering::Acquire)
-    }
-
-    fn add(&self, bytes: usize) -> Pending {
-        self.0.fetch_add(bytes, Ordering::AcqRel);
-        Pending(Arc::clone(&self.0), bytes)
-    }
-
-    /// Fails if one more replica does not fit beside those that are being opened. The node then runs without it, instead of being killed
-    /// at every start. An ordinary one that the node has had before is always opened.
-    pub(crate) fn admit_replica(
-        &self,
-        memory: &Memory,
-        config: &CollectionConfig,
-        is_new: bool,
-    ) -> Result<Pending, Error> {
-        let pending = self.add(EMPTY_SHARD_BYTES + config_bytes(config));
-        let used = match pending.1 > ORDINARY_SHARD_BYTES {
-            // The last measurement may be too old for replicas of this size.
-            true => Resident::now().map(|resident| resident.anonymous_bytes + self.get() as u64),
-            false => is_new.then(|| memory.used_bytes()),
-        };
-        if used > Some(replica_bytes_max(memory)) { Err(Error::OutOfMemory) } else { Ok(pending) }
-    }
-}
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Ordering::AcqRel);
-    }
+/// Fails if one more replica does not fit beside those that are `opening`. The node then runs without it, instead of being killed at
+/// every start. An ordinary one that the node has had before is always opened.
+pub(crate) fn admit_replica(
+    opening: &PendingBytes,
+    memory: &Memory,
+    config: &CollectionConfig,
+    is_new: bool,
+) -> Result<Pending, Error> {
+    let pending = opening.add(EMPTY_SHARD_BYTES + config_bytes(config));
+    let used = match pending.bytes() > ORDINARY_SHARD_BYTES {
+        // The last measurement may be too old for replicas of this size.
+        true => Resident::now().map(|resident| resident.anonymous_bytes + opening.get() as u64),
+        false => is_new.then(|| memory.used_bytes()),
+    };
+    if used > Some(memory.replica_bytes_max()) { Err(Error::OutOfMemory) } else { Ok(pending) }
 }
 
 /// What is known about the size of the state. It is locked while a change is tried.
@@ -223,7 +199,7 @@ impl ControlPlane {
         let in_shards =
             |changed: &[&Collection]| changed.iter().map(|one| replica_bytes(one, node_count)).sum::<usize>();
         let own_share = in_shards(&new).saturating_sub(in_shards(&old)) / node_count;
-        let is_full = own_share > 0 && self.memory.used_bytes() + own_share as u64 > replica_bytes_max(&self.memory);
+        let is_full = own_share > 0 && self.memory.used_bytes() + own_share as u64 > self.memory.replica_bytes_max();
         // Requests that are under way keep the old version of a collection, so its copies count even if it does not grow.
         let (account, bytes) = (self.memory.budget().open(), own_share + STATE_COPIES * changed_bytes);
         match account.reserve(bytes as u64) {
@@ -251,11 +227,6 @@ impl ControlPlane {
         quiver_meter::expect((STATE_COPIES * alias_bytes(&self.meta.state())) as u64, u64::MAX)
             .map_err(Error::NoRequestMemory)
     }
-}
-
-/// Returns how much may be in use with new replicas, as in [`Memory::is_short_for_replicas`].
-fn replica_bytes_max(memory: &Memory) -> u64 {
-    memory.short_bytes().midpoint(memory.limit_bytes())
 }
 
 fn alias_bytes(state: &MetaState) -> usize {
@@ -287,9 +258,11 @@ fn long_key_bytes(key: &ShardKey) -> usize {
     if let ShardKey::Keyword(text) = key { text.len().saturating_sub(ORDINARY_KEY_BYTES) } else { 0 }
 }
 
-/// Returns what all replicas of a collection take on this many nodes while they have no points.
+/// Returns what all replicas of a collection take on this many nodes with their first points.
 fn replica_bytes(collection: &Collection, node_count: usize) -> usize {
-    let (config, of_shard) = (&collection.config, EMPTY_SHARD_BYTES + config_bytes(&collection.config));
+    let config = &collection.config;
+    let vector_count = config.vectors.by_name.len() + config.sparse_vectors.iter().flatten().count();
+    let of_shard = EMPTY_SHARD_BYTES + config_bytes(config) + FIRST_VALUE_BYTES * vector_count;
     let of_part = |key: Option<&ShardKey>, shard_count: usize| {
         let factor = key.and_then(|key| collection.key_factors.get(key)).unwrap_or(&config.replication_factor);
         (of_shard + 2 * key.map_or(0, long_key_bytes)) * shard_count * node_count.min(*factor as usize)

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex};
@@ -39,7 +39,8 @@ pub struct Memory {
     /// It is locked briefly.
     turns: Mutex<Vec<Turn>>,
     /// For each [`MemoryUse`], these are the queue of whole turns and that of turns which share memory.
-    queues: [[Arc<Queue>; 2]; 4],
+    queues: [[Arc<Queue>; 2]; 5],
+    promised: PendingBytes,
 }
 
 impl Memory {
@@ -53,6 +54,7 @@ impl Memory {
             spill: None,
             turns: Mutex::default(),
             queues: Default::default(),
+            promised: PendingBytes::default(),
         }
     }
 
@@ -115,7 +117,20 @@ impl Memory {
     /// Whether there is too little memory for copies of what other nodes have, too. These may use half of what new points leave:
     /// otherwise no node could take the place of one that was as full.
     pub fn is_short_for_replicas(&self) -> bool {
-        self.used_bytes() > self.short_bytes().midpoint(self.limit_bytes())
+        self.used_bytes() > self.replica_bytes_max()
+    }
+
+    /// Returns how much may be in use before memory is [short for replicas](Memory::is_short_for_replicas).
+    pub fn replica_bytes_max(&self) -> u64 {
+        self.short_bytes().midpoint(self.limit_bytes())
+    }
+
+    /// Counts bytes that a shard is about to allocate and keep. It returns `None` if they do not fit beside those of other shards.
+    pub fn promise(&self, bytes: usize) -> Option<Pending> {
+        const ALWAYS_BYTES: u64 = 1 << 20;
+        let pending = self.promised.add(bytes);
+        let promised = self.promised.get() as u64;
+        (promised <= ALWAYS_BYTES || self.used_bytes() + promised <= self.replica_bytes_max()).then_some(pending)
     }
 
     /// What was in use a moment ago.
@@ -166,9 +181,9 @@ impl Memory {
     }
 
     /// Waits until a shard may apply a change that can take hundreds of megabytes. One shard at a time may do so for each gibibyte of the
-    /// limit, in the order in which they have asked. Four times as many may scan payloads, which needs less.
+    /// limit, in the order in which they have asked. Four times as many may scan or export payloads, which needs less.
     pub fn wait_for_turn(&self, usage: MemoryUse) -> ApplyTurn {
-        let per_gibibyte = if usage == MemoryUse::Scans { 4 } else { 1 };
+        let per_gibibyte = if matches!(usage, MemoryUse::Scans | MemoryUse::Exports) { 4 } else { 1 };
         self.queues[usage as usize][0].wait_for(1, (self.limit_bytes() / ((1 << 30) / per_gibibyte)).max(1))
     }
 
@@ -204,6 +219,38 @@ impl Memory {
     }
 }
 
+/// A sum of bytes that are about to be used.
+#[derive(Debug, Default)]
+pub struct PendingBytes(Arc<AtomicUsize>);
+
+impl PendingBytes {
+    pub fn get(&self) -> usize {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Adds to the sum until the result is dropped.
+    pub fn add(&self, bytes: usize) -> Pending {
+        self.0.fetch_add(bytes, Ordering::AcqRel);
+        Pending(Arc::clone(&self.0), bytes)
+    }
+}
+
+/// A part of [`PendingBytes`].
+#[derive(Debug)]
+pub struct Pending(Arc<AtomicUsize>, usize);
+
+impl Pending {
+    pub fn bytes(&self) -> usize {
+        self.1
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::AcqRel);
+    }
+}
+
 /// The right to rebuild an index, until this and its clones are dropped.
 #[derive(Clone, Debug)]
 pub struct RebuildTurn(#[expect(dead_code, reason = "it is only counted")] Arc<()>);
@@ -221,7 +268,7 @@ impl Turn {
     }
 }
 
-/// What a shard needs memory for while it applies a log entry.
+/// What a shard needs memory for outside of a request, usually while it applies a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryUse {
     /// It decodes large commands.
@@ -232,6 +279,8 @@ pub enum MemoryUse {
     Payloads,
     /// It tests stored payloads against a filter.
     Scans,
+    /// It writes a part of its stored points to a file.
+    Exports,
 }
 
 /// The right to apply a large change, until this is dropped.

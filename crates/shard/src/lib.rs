@@ -27,6 +27,7 @@ mod apply;
 mod change;
 mod command;
 mod error;
+mod first_values;
 mod guard;
 mod lazy_payload;
 mod maintenance;
@@ -48,6 +49,7 @@ pub use command::{
     has_text_ids, is_copy, is_fence, rerouted, translate_for_log, translate_op_for_log, upserted_points,
 };
 pub use error::ReadError;
+pub use first_values::FIRST_VALUE_BYTES;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
 pub use maintenance::{
     ConversionGoal, GraphPart, Healed, ImageGraphs, ImageLoader, PointDigest, PointsView, ShardMemory, distrust_image,

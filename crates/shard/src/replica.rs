@@ -9,11 +9,13 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use quiver_core::memory::Memory;
+use quiver_core::memory::{Memory, MemoryUse};
 use quiver_model::{CollectionConfig, ShardId};
 use quiver_paging::checkpoint::Join;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
+use crate::command::may_add_data;
+use crate::first_values::FirstValues;
 use crate::maintenance::{distrust_checkpoints, import_checkpoint, open_lazily, storage_error};
 use crate::state::automatic::Automation;
 use crate::state::lost::LostPoints;
@@ -39,6 +41,7 @@ pub struct Replica {
     /// More vectors than this may not be waiting for the graphs, else writers should wait.
     tail_max: u64,
     memory: Arc<Memory>,
+    first_values: FirstValues,
 }
 
 impl Replica {
@@ -71,6 +74,8 @@ impl Replica {
         let is_second = store.is_second_copy();
         let current = ArcSwap::from_pointee(open(join, store, &settings)?);
         remove_checkpoints(&settings.index_dir, !is_second);
+        let first_values = FirstValues::default();
+        first_values.configure(&current.load(), &settings);
         // There may be index work from before the restart.
         let (settings, change_count) = (Mutex::new(settings), Arc::new(AtomicU64::new(1)));
         let counter = Arc::clone(&change_count);
@@ -87,6 +92,7 @@ impl Replica {
             on_change,
             tail_max: u64::MAX,
             memory: Arc::new(Memory::unlimited()),
+            first_values,
         })
     }
 
@@ -99,6 +105,11 @@ impl Replica {
     /// Whether there is memory for so many more points. Deleted ones leave theirs to the next, also while memory is short.
     pub fn has_memory_for(&self, point_count: impl FnOnce() -> usize) -> bool {
         !self.memory.is_short() || point_count() <= self.shard().state.slots.free_count()
+    }
+
+    /// Reserves memory for the vectors and indexes that a command may be the first to fill. It returns false if there is too little.
+    pub(crate) fn reserve_first_values(&self, command: &[u8]) -> bool {
+        self.first_values.reserve(&self.memory, command.len(), || may_add_data(command))
     }
 
     /// Whether there is memory for the state of another replica.
@@ -123,9 +134,15 @@ impl Replica {
 
     /// As [`Shard::apply`].
     pub fn apply(&self, entries: &[Entry<'_>], position: &[u8]) -> Result<Vec<Outcome>, StorageError> {
-        let outcomes = self.shard().apply(entries, position)?;
-        self.signal_change();
+        let shard = self.shard();
+        let outcomes = shard.apply(entries, position)?;
+        self.note_applied(&shard);
         Ok(outcomes)
+    }
+
+    pub(crate) fn note_applied(&self, shard: &Shard) {
+        self.first_values.note_applied(shard);
+        self.signal_change();
     }
 
     /// Lets the shard build payload indexes by itself, within these limits.
@@ -148,6 +165,7 @@ impl Replica {
     pub fn reconfigure(&self, new: ShardSettings) -> Result<(), StorageError> {
         let mut settings = self.settings.lock();
         if apply_settings(&self.shard(), &settings, &new)? {
+            self.first_values.configure(&self.shard(), &new);
             self.signal_change();
         }
         *settings = new;
@@ -159,7 +177,8 @@ impl Replica {
     /// reserve: replicas move off a full node by this.
     pub fn export(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
         let shard = self.shard();
-        let position = shard.applier.whole_view().dump_beside_reserve(folder, true, || shard.state.check_kept())?;
+        let take_turn = || shard.state.check_kept().map(|()| self.memory.wait_for_turn(MemoryUse::Exports));
+        let position = shard.applier.whole_view().dump_beside_reserve(folder, true, take_turn)?;
         // If this fails, the receiver rebuilds them.
         let _ = shard.export_checkpoint(folder);
         Ok(position)
@@ -167,7 +186,8 @@ impl Replica {
 
     /// As [`Replica::export`], without the indexes. Fails rather than use up the reserve of the device.
     pub fn export_points(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
-        self.shard().applier.whole_view().dump_beside_reserve(folder, false, || Ok(()))
+        let take_turn = || Ok(self.memory.wait_for_turn(MemoryUse::Exports));
+        self.shard().applier.whole_view().dump_beside_reserve(folder, false, take_turn)
     }
 
     /// Prepares a shard that was opened without indexes for its export to a collection with these settings. Its log may have ended before or

@@ -28,8 +28,9 @@ impl StateMachine for Replica {
         if entries.iter().filter(|entry| entry.command.is_some()).count() < 2 {
             return StateMachine::apply(self, entries, position).map(Some);
         }
-        let outcomes = self.shard().try_apply(&as_entries(entries), &position.0, IfLarge::Decline)?;
-        self.signal_change();
+        let shard = self.shard();
+        let outcomes = shard.try_apply(&as_entries(entries), &position.0, IfLarge::Decline)?;
+        self.note_applied(&shard);
         Ok(outcomes.map(|outcomes| outcomes.iter().map(Outcome::encode).collect()))
     }
 
@@ -58,7 +59,7 @@ impl StateMachine for Replica {
 
     fn has_memory(&self, command: Option<&[u8]>) -> bool {
         match command {
-            Some(command) => self.has_memory_for(|| added_points(command)),
+            Some(command) => self.has_memory_for(|| added_points(command)) && self.reserve_first_values(command),
             None => self.has_memory_for_state(),
         }
     }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
+use quiver_core::memory::Memory;
 use quiver_model::ids::SlotRange;
 use quiver_model::{PointId, ShardId};
 use quiver_raft::ProposeError;
@@ -25,18 +26,24 @@ const COPY_ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Entries of one parent that are proposed at the same time.
 const COPY_ENTRIES_AT_ONCE_MAX: usize = 4;
 
-/// The size of the entries that all parents of a node have in flight, unless a single point is larger.
+/// The entries that all parents of a node have in flight take one part in this many of its memory, and at most this size, unless a
+/// single point is larger. The encoding, the log and the store each have another copy of them.
+const COPY_ONE_IN: u64 = 64;
 const COPY_BYTES_MAX: usize = 32 << 20;
+/// A large entry gets this much more time, so that it is not sent a second time while the first is still being written.
+const BYTES_PER_EXTRA_SECOND: usize = 2 << 20;
 
 /// Limits the memory of all copies of a node. The size of an entry is known only once it has been read, so one is read at a time.
 pub(super) struct CopyRoom {
     reading: tokio::sync::Mutex<()>,
     bytes: Arc<Semaphore>,
+    bytes_max: usize,
 }
 
-impl Default for CopyRoom {
-    fn default() -> CopyRoom {
-        CopyRoom { reading: tokio::sync::Mutex::default(), bytes: Arc::new(Semaphore::new(COPY_BYTES_MAX)) }
+impl CopyRoom {
+    pub(super) fn new(memory: &Memory) -> CopyRoom {
+        let bytes_max = memory.part(COPY_ONE_IN, COPY_BYTES_MAX).max(COPY_ENTRY_BYTES_MAX);
+        CopyRoom { reading: tokio::sync::Mutex::default(), bytes: Arc::new(Semaphore::new(bytes_max)), bytes_max }
     }
 }
 
@@ -119,6 +126,8 @@ impl HandOff {
         ids: &mut Vec<PointId>,
     ) -> Result<(Vec<StoredPoint>, Vec<PointId>, impl Sized + use<>), HandOffEnd> {
         let _reading = self.room.reading.lock().await;
+        // While a large point has all the room, the next one is not read yet.
+        drop(self.room.bytes.acquire().await);
         let (shard, conversion, wanted) = (Arc::clone(&self.shard), Arc::clone(&self.conversion), ids.clone());
         let (points, missing) = blocking(move || {
             let (mut points, missing) = shard.read_stored(&wanted, COPY_ENTRY_BYTES_MAX)?;
@@ -127,7 +136,7 @@ impl HandOff {
         })
         .await?;
         ids.drain(..points.len() + missing.len());
-        let bytes = points.iter().map(StoredPoint::bytes).sum::<usize>().min(COPY_BYTES_MAX);
+        let bytes = points.iter().map(StoredPoint::bytes).sum::<usize>().min(self.room.bytes_max);
         Ok((points, missing, Arc::clone(&self.room.bytes).acquire_many_owned(bytes as u32).await))
     }
 
@@ -190,7 +199,8 @@ impl HandOff {
                     let until = Some(Instant::now() + CHILD_TIMEOUT_MIN);
                     let _ = self.control.wait_for_index(running, until).await;
                 }
-                let child_timeout = *self.child_timeout.lock();
+                let extra = Duration::from_secs((command.len() / BYTES_PER_EXTRA_SECOND) as u64);
+                let child_timeout = *self.child_timeout.lock() + extra;
                 let proposed = tokio::time::timeout(child_timeout, shard_route.propose(command.clone()));
                 tracing::debug!(shard = %child.id, bytes = command.len(), "resharding: copying points to a new shard");
                 match proposed.await.unwrap_or_else(|_| Err(self.child_timed_out(child.id))) {

@@ -44,11 +44,11 @@ impl ControlPlane {
     pub(crate) fn spawn_resharding_tasks(self: &Arc<ControlPlane>) {
         let weak = Arc::downgrade(self);
         let (meta, shards) = (Arc::clone(&self.meta), Arc::clone(&self.shards));
-        let mut changes = meta.changes();
+        let (mut changes, room) = (meta.changes(), Arc::new(CopyRoom::new(&self.memory)));
         self.membership.spawn(async move {
             let mut busy: BTreeSet<ShardId> = BTreeSet::new();
             let mut tasks: FuturesUnordered<BoxFuture<'static, ShardId>> = FuturesUnordered::new();
-            let (mut pause, room) = (CHECK_INTERVAL, Arc::<CopyRoom>::default());
+            let mut pause = CHECK_INTERVAL;
             // When there was nothing to do. There may be thousands of shards to look at.
             let mut quiet_since: Option<Instant> = None;
             loop {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use quiver_model::{PointId, ShardId, Vector, VectorName};
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter, WriteBatch};
 
-use super::dump::{push_record, split_record};
+use super::dump::{LARGE_BYTES, push_record, split_record};
 use super::{FAMILIES, IDS, META, PAYLOADS, ShardStore, VECTORS, family_number, table_options};
 use crate::rocks::from_io;
 use crate::values::{self, PointHead};
@@ -100,7 +100,10 @@ impl<'a> BulkLoad<'a> {
     pub(super) fn put(&mut self, family: &'static str, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         let store = &self.store.store;
         let memtable_bytes = store.rocks.settings.memtable_bytes;
-        if !self.uses_tables && family != META && self.batch.size_in_bytes() >= memtable_bytes / BATCHED_ONE_IN {
+        // A large value is written at once, because a batch or an open table would keep a copy of it.
+        let is_large = value.len() > LARGE_BYTES;
+        let is_batch_full = || is_large || self.batch.size_in_bytes() >= memtable_bytes / BATCHED_ONE_IN;
+        if !self.uses_tables && family != META && is_batch_full() {
             store.write(std::mem::take(&mut self.batch))?;
             // A table is durable at once. The earlier writes must be too, because a start needs them to find an unfinished shard.
             store.flush()?;
@@ -114,7 +117,7 @@ impl<'a> BulkLoad<'a> {
         let table = self.tables[number].take().map_or_else(|| self.begin_table(number), Ok)?;
         let writer = &mut self.tables[number].insert(table).writer;
         writer.put(key, value).map_err(|error| store.rocks.error(&error))?;
-        if writer.file_size() >= memtable_bytes as u64 { self.end_table(number) } else { Ok(()) }
+        if is_large || writer.file_size() >= memtable_bytes as u64 { self.end_table(number) } else { Ok(()) }
     }
 
     fn begin_table(&self, number: usize) -> Result<Table<'a>, StorageError> {

@@ -26,6 +26,25 @@ fn loaded(folder: &Path) -> (PointDb, ShardStore) {
     (db, source)
 }
 
+#[test]
+fn a_dump_with_large_values_is_written_in_parts_and_loaded_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let source = open(&folder.path().join("source")).shard(ShardId(3));
+    filled(&source, 100);
+    let (mut batch, large) = (source.batch(), Vector::Multi(MultiVector::new(4, vec![0.1; 1_500_000]).unwrap()));
+    for number in [1, 2, 3, 4, 50, 51, 99] {
+        batch.put_vector(&PointId::Num(number), "large", &large);
+    }
+    source.commit(batch).unwrap();
+    let parts = std::cell::Cell::new(0);
+    let count_part = || Ok(parts.replace(parts.get() + 1));
+    source.view().dump_beside_reserve(folder.path(), true, count_part).unwrap();
+    assert_eq!(parts.get(), 3);
+    let target = open(&folder.path().join("target")).shard(TARGET);
+    target.load(folder.path(), Some(b"here")).unwrap();
+    assert!(contents(&target) == contents(&source));
+}
+
 fn blob_bytes(db: &PointDb) -> u64 {
     BlobFile::all(&db.store.rocks).unwrap().iter().map(BlobFile::live_bytes).sum()
 }

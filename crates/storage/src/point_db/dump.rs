@@ -5,10 +5,12 @@
 //! lengths of key and value (4 bytes each), the key without its shard, the value as stored. An empty block ends the
 //! file.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Take, Write};
 use std::path::{Path, PathBuf};
 
+use parking_lot::{Mutex, MutexGuard};
 use rocksdb::DBRawIterator;
 
 use super::{FAMILIES, META, ReadView, ShardStore, bytes_from_stored, family_number, keys, ranges};
@@ -20,8 +22,16 @@ pub const DUMP_FILE: &str = "state";
 const MAGIC: &[u8; 8] = b"QVRDUMP\x01";
 /// A block ends once it has this length.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Bytes written between two looks at the free space.
-const SPACE_CHECK_BYTES: usize = 16 << 20;
+/// A dump is written in parts of this size. Between them, it holds no stored values and checks the free space.
+const PART_BYTES: usize = 16 << 20;
+/// Only a large point makes a block or a value longer than this.
+pub(super) const LARGE_BYTES: usize = 4 * BLOCK_BYTES;
+
+/// A process holds one large block at a time, however many shards it loads.
+static LARGE_BLOCK: Mutex<()> = Mutex::new(());
+
+/// The column families and ranges of keys that a dump still lacks.
+type Remaining = VecDeque<(&'static str, (Vec<u8>, Vec<u8>))>;
 
 const ADVICE: &str = "The snapshot will be transferred again";
 
@@ -32,49 +42,61 @@ impl ReadView<'_> {
     }
 
     /// As [`ReadView::dump`], but fails rather than use up the reserve of the device, or half of it if that `makes_room`, and ends
-    /// with the first error of `check`, which is called again and again.
-    pub fn dump_beside_reserve(
+    /// with the first error of `check`. That is called before each part, and its result is kept until the part has been written.
+    pub fn dump_beside_reserve<T>(
         &self,
         folder: &Path,
         makes_room: bool,
-        check: impl Fn() -> Result<(), StorageError>,
+        check: impl Fn() -> Result<T, StorageError>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let has_space = || self.store.store.rocks.check_free_space_in(folder, || makes_room);
-        self.dump_while(folder, || check().and_then(|()| has_space()))
+        self.dump_while(folder, || check().and_then(|turn| has_space().map(|()| turn)))
     }
 
-    /// Ends with the first error of `check`, which is called again and again.
-    fn dump_while(
+    fn dump_while<T>(
         &self,
         folder: &Path,
-        check: impl Fn() -> Result<(), StorageError>,
+        check: impl Fn() -> Result<T, StorageError>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let path = folder.join(DUMP_FILE);
         let failed = |error: io::Error| from_io(&path, &error);
         let mut blocks = BlockWriter::new(File::create(&path).map_err(failed)?).map_err(failed)?;
-        let (store, rocks) = (self.store, &self.store.store.rocks);
-        let mut unchecked = SPACE_CHECK_BYTES;
-        for family in &FAMILIES {
-            for (start, end) in ranges(store.prefix, family) {
-                let mut raw: DBRawIterator<'_> =
-                    self.snapshot.raw_iterator_cf_opt(rocks.family(family), bounds(start, end));
-                raw.seek_to_first();
-                while let Some((key, value)) = raw.item() {
-                    let key =
-                        keys::without_shard(key, *family == META).ok_or_else(|| store.invalid_key(family, key))?;
-                    unchecked += value.len();
-                    if unchecked >= SPACE_CHECK_BYTES {
-                        check()?;
-                        unchecked = 0;
-                    }
-                    blocks.record(family, &key, value).map_err(failed)?;
-                    raw.next();
-                }
-                raw.status().map_err(|error| rocks.error(&error))?;
-            }
+        let of_family = |family| ranges(self.store.prefix, family).into_iter().map(move |range| (family, range));
+        let mut remaining: Remaining = FAMILIES.into_iter().flat_map(of_family).collect();
+        while !remaining.is_empty() {
+            let _turn = check()?;
+            self.dump_part(&mut remaining, &mut |family, key, value| {
+                blocks.record(family, key, value).map_err(failed)
+            })?;
         }
         blocks.finish().map_err(failed)?;
         self.position()
+    }
+
+    /// Passes the next [`PART_BYTES`] of records to `write`.
+    fn dump_part(
+        &self,
+        remaining: &mut Remaining,
+        write: &mut impl FnMut(&'static str, &[u8], &[u8]) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let (store, rocks, mut bytes) = (self.store, &self.store.store.rocks, 0);
+        while let Some((family, (start, end))) = remaining.pop_front() {
+            let mut raw: DBRawIterator<'_> =
+                self.snapshot.raw_iterator_cf_opt(rocks.family(family), bounds(start, end.clone()));
+            raw.seek_to_first();
+            while let Some((stored_key, value)) = raw.item() {
+                let key = keys::without_shard(stored_key, family == META);
+                write(family, &key.ok_or_else(|| store.invalid_key(family, stored_key))?, value)?;
+                bytes += stored_key.len() + value.len();
+                if bytes >= PART_BYTES {
+                    remaining.push_front((family, ([stored_key, &[0]].concat(), end)));
+                    return Ok(());
+                }
+                raw.next();
+            }
+            raw.status().map_err(|error| rocks.error(&error))?;
+        }
+        Ok(())
     }
 }
 
@@ -116,8 +138,8 @@ impl ShardStore {
         mut visit: impl FnMut(&'static str, Vec<u8>, &[u8]) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let (own_position, mut found) = (keys::position(self.prefix), None);
-        while let Some(content) = blocks.next()? {
-            let mut rest = content.as_slice();
+        while let Some(block) = blocks.next()? {
+            let mut rest = block.content.as_slice();
             while !rest.is_empty() {
                 let (family_number, key, value) =
                     split_record(&mut rest).ok_or_else(|| blocks.damaged("a record is truncated"))?;
@@ -149,10 +171,15 @@ pub fn verify_dump(input: &mut dyn Read, len: u64) -> Result<(), StorageError> {
 
 /// No key or value comes near 4 GiB, which is RocksDB's limit too.
 pub(super) fn push_record(records: &mut Vec<u8>, family: &'static str, key: &[u8], value: &[u8]) {
-    records.push(family_number(family) as u8);
-    [key, value].iter().for_each(|bytes| records.extend_from_slice(&(bytes.len() as u32).to_le_bytes()));
-    records.extend_from_slice(key);
+    push_head(records, family, key, value.len());
     records.extend_from_slice(value);
+}
+
+/// Appends a record without its value.
+fn push_head(records: &mut Vec<u8>, family: &'static str, key: &[u8], value_len: usize) {
+    records.push(family_number(family) as u8);
+    [key.len(), value_len].iter().for_each(|len| records.extend_from_slice(&(*len as u32).to_le_bytes()));
+    records.extend_from_slice(key);
 }
 
 pub(super) fn split_record<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8], &'a [u8])> {
@@ -178,26 +205,38 @@ impl BlockWriter {
     }
 
     fn record(&mut self, family: &'static str, key: &[u8], value: &[u8]) -> io::Result<()> {
-        push_record(&mut self.content, family, key, value);
-        if self.content.len() >= BLOCK_BYTES { self.block() } else { Ok(()) }
+        push_head(&mut self.content, family, key, value.len());
+        if self.content.len() + value.len() >= BLOCK_BYTES {
+            return self.block(value);
+        }
+        self.content.extend_from_slice(value);
+        Ok(())
     }
 
-    fn block(&mut self) -> io::Result<()> {
-        let len = u32::try_from(self.content.len()).map_err(io::Error::other)?;
-        self.out.write_all(&len.to_le_bytes())?;
-        self.out.write_all(&crc32fast::hash(&self.content).to_le_bytes())?;
-        self.out.write_all(&self.content)?;
+    /// Writes the content as a block that ends with `last_value`. That is not copied, because it may be large.
+    fn block(&mut self, last_value: &[u8]) -> io::Result<()> {
+        let len = u32::try_from(self.content.len() + last_value.len()).map_err(io::Error::other)?;
+        let mut crc = crc32fast::Hasher::new();
+        [&self.content, last_value].iter().for_each(|bytes| crc.update(bytes));
+        for bytes in [&len.to_le_bytes(), &crc.finalize().to_le_bytes(), self.content.as_slice(), last_value] {
+            self.out.write_all(bytes)?;
+        }
         self.content.clear();
         Ok(())
     }
 
     fn finish(mut self) -> io::Result<()> {
         if !self.content.is_empty() {
-            self.block()?;
+            self.block(&[])?;
         }
-        self.block()?;
+        self.block(&[])?;
         self.out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()
     }
+}
+
+struct Block {
+    content: Vec<u8>,
+    _turn: Option<MutexGuard<'static, ()>>,
 }
 
 struct BlockReader<R> {
@@ -240,20 +279,21 @@ impl<R: Read> BlockReader<R> {
         Ok(bytes)
     }
 
-    /// The next content; `None` after the last.
-    fn next(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
+    /// Returns the next block, or `None` after the last. The previous one must have been dropped.
+    fn next(&mut self) -> Result<Option<Block>, StorageError> {
         let (len, crc) = (u32::from_le_bytes(self.exactly()?), u32::from_le_bytes(self.exactly()?));
         // A damaged length must not take memory. A sound one may be large, as a payload may grow with each change.
         if u64::from(len) > self.input.limit() {
             return Err(self.damaged("it is truncated"));
         }
+        let turn = (len as usize > LARGE_BYTES).then(|| LARGE_BLOCK.lock());
         let mut content = vec![0; len as usize];
         self.read_exact(&mut content)?;
         if crc32fast::hash(&content) != crc {
             return Err(self.damaged("a checksum does not match"));
         }
         if len > 0 {
-            return Ok(Some(content));
+            return Ok(Some(Block { content, _turn: turn }));
         }
         let is_end = self.input.read(&mut [0]).map_err(|error| from_io(&self.path, &error))? == 0;
         if is_end { Ok(None) } else { Err(self.damaged("it continues after its last block")) }
@@ -279,7 +319,7 @@ mod tests {
         let content_end = start.len() as u64 + u64::from(LEN);
         file.set_len(content_end + 8).unwrap();
         let mut blocks = BlockReader::open(path.clone()).unwrap();
-        assert_eq!(blocks.next().unwrap().map(|content| content.len()), Some(LEN as usize));
+        assert_eq!(blocks.next().unwrap().map(|block| block.content.len()), Some(LEN as usize));
         assert!(blocks.next().unwrap().is_none());
         file.set_len(content_end - 1).unwrap();
         assert!(matches!(BlockReader::open(path).unwrap().next(), Err(StorageError::Damaged { .. })));
