@@ -55,7 +55,11 @@ pub(crate) fn admit_replica(
         true => Resident::now().map(|resident| resident.anonymous_bytes + opening.get() as u64),
         false => is_new.then(|| memory.used_bytes()),
     };
-    if used > Some(memory.replica_bytes_max()) { Err(Error::OutOfMemory) } else { Ok(pending) }
+    if used > Some(memory.replica_bytes_max()) {
+        let why = "the node has no memory to open this shard; delete a collection, or raise the memory limit";
+        return Err(Error::NoRoomToWake { why: why.to_owned() });
+    }
+    Ok(pending)
 }
 
 /// What is known about the size of the state. It is locked while a change is tried.
@@ -120,6 +124,12 @@ impl ControlPlane {
             | MetaCommand::DeleteFieldIndex { .. }
             | MetaCommand::DeleteShardKey { .. }
             | MetaCommand::DropVector { .. } => return Ok(None),
+            // These are the last steps of a recovery, whose work a refusal would waste.
+            MetaCommand::UpdateCollection { name, .. } | MetaCommand::ReplaceCollection { from: name, .. }
+                if CollectionName::is_restoring(name) =>
+            {
+                return Ok(None);
+            }
             MetaCommand::CreateCollection { name, .. } if CollectionName::is_restoring(name.as_str()) => {
                 Hints::default()
             }
