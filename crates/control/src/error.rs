@@ -35,7 +35,7 @@ pub enum Error {
     /// A shard has reached a limit of its size.
     #[error("{why}")]
     ShardFull { why: String },
-    /// Cold shards cannot be woken, because their collection has too many active shards, or the nodes too little disk space.
+    /// Shards cannot be woken or opened, because their collection has too many active shards, or the nodes too little disk space or memory.
     #[error("{why}")]
     NoRoomToWake { why: String },
 }

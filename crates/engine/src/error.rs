@@ -166,7 +166,7 @@ pub enum Error {
     /// A shard has reached a limit of its size; deletions and reads still work.
     #[error("{why}")]
     ShardFull { why: String },
-    /// Cold shards cannot be woken, because their collection has too many active shards, or the nodes too little disk space.
+    /// Shards cannot be woken or opened, because their collection has too many active shards, or the nodes too little disk space or memory.
     #[error("{why}")]
     NoRoomToWake { why: String },
     /// The process is stopping, or the group has no leader; retry on another node.
