@@ -14,16 +14,18 @@ use tokio_util::io::ReaderStream;
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 /// The usual size of a part of an upload.
 const PART_BYTES: usize = 32 << 20;
+/// The size of a file is known, so its parts can be smaller.
+const FILE_PART_BYTES_MIN: usize = 16 << 20;
 /// S3 and Google Cloud Storage allow no more parts than this.
 const PARTS_MAX: u64 = 10_000;
 /// After this many parts (156 GiB), each [`PartSize::Growing`] is larger than the one before. All parts together then have 6 TiB.
 const EQUAL_PARTS: usize = 5_000;
 const PART_GROWTH_BYTES: usize = 512 << 10;
 /// Parts that are uploaded at once; each is held in memory.
-const PARTS_AT_ONCE_MAX: usize = 2;
+pub(crate) const PARTS_AT_ONCE_MAX: usize = 2;
 /// Size of the parts in which an object is fetched, and how many are at once; each is held in memory.
 pub(crate) const FETCHED_BYTES: u64 = 4 << 20;
-const FETCHED_AT_ONCE_MAX: usize = 8;
+pub(crate) const FETCHED_AT_ONCE_MAX: usize = 8;
 
 /// The sizes of the parts of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub(crate) enum PartSize {
 
 impl PartSize {
     pub(crate) fn of_file(bytes: u64) -> PartSize {
-        PartSize::Equal(PART_BYTES.max(bytes.div_ceil(PARTS_MAX) as usize))
+        PartSize::Equal(FILE_PART_BYTES_MIN.max(bytes.div_ceil(PARTS_MAX) as usize))
     }
 
     /// Chooses for an object whose size is not known in advance. Cloudflare R2 rejects parts of different sizes, so it gets larger
@@ -48,7 +50,7 @@ impl PartSize {
         }
     }
 
-    fn bytes(self, number: usize) -> usize {
+    pub(crate) fn bytes(self, number: usize) -> usize {
         match self {
             PartSize::Equal(bytes) => bytes,
             PartSize::Growing => PART_BYTES + number.saturating_sub(EQUAL_PARTS) * PART_GROWTH_BYTES,

@@ -133,6 +133,13 @@ impl Memory {
         (promised <= ALWAYS_BYTES || self.used_bytes() + promised <= self.replica_bytes_max()).then_some(pending)
     }
 
+    /// Counts bytes that were [promised](Memory::promise) as in use, until the next measurement shows them.
+    pub fn note_allocated(&self, bytes: usize) {
+        if bytes > 0 && self.used_bytes() > 0 {
+            self.used_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+    }
+
     /// What was in use a moment ago.
     pub fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Ordering::Relaxed)

@@ -29,6 +29,7 @@ impl FirstValues {
     pub(crate) fn configure(&self, shard: &Shard, settings: &ShardSettings) {
         self.count.store(settings.vectors.len() + settings.fields.len(), Ordering::Relaxed);
         self.recount(shard);
+        *self.reserved.lock() = None;
     }
 
     /// Reserves what a command of this length may allocate, until the shard applies an entry. It returns false if that does not fit.
@@ -45,16 +46,21 @@ impl FirstValues {
     }
 
     /// Ends the reservation, because the memory is in use now.
-    pub(crate) fn note_applied(&self, shard: &Shard) {
-        if self.empty_count.load(Ordering::Relaxed) > 0 {
-            self.recount(shard);
+    pub(crate) fn note_applied(&self, shard: &Shard, memory: &Memory) {
+        let before = self.empty_count.load(Ordering::Relaxed);
+        if before > 0 {
+            let (now, reserved) = (self.recount(shard), self.reserved.lock().take());
+            let filled_bytes = before.saturating_sub(now) * FIRST_VALUE_BYTES;
+            memory.note_allocated(reserved.as_ref().map_or(0, |reserved| filled_bytes.min(reserved.bytes())));
         }
     }
 
-    fn recount(&self, shard: &Shard) {
+    /// Updates the number of empty vectors and indexes, and returns it.
+    fn recount(&self, shard: &Shard) -> usize {
         let vectors = shard.state.columns.read().values().filter(|column| column.live_len() > 0).count();
         let fields = shard.state.fields.read().ready().filter(|index| index.point_count() > 0).count();
-        self.empty_count.store(self.count.load(Ordering::Relaxed).saturating_sub(vectors + fields), Ordering::Relaxed);
-        *self.reserved.lock() = None;
+        let empty_count = self.count.load(Ordering::Relaxed).saturating_sub(vectors + fields);
+        self.empty_count.store(empty_count, Ordering::Relaxed);
+        empty_count
     }
 }

@@ -141,7 +141,7 @@ impl Replica {
     }
 
     pub(crate) fn note_applied(&self, shard: &Shard) {
-        self.first_values.note_applied(shard);
+        self.first_values.note_applied(shard, &self.memory);
         self.signal_change();
     }
 

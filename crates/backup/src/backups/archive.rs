@@ -29,12 +29,14 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use quiver_cluster::{Image, MetaState};
 use quiver_control::own_time;
+use quiver_core::memory::Memory;
 use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
 use quiver_storage::LogRecord;
 use serde::{Deserialize, Serialize};
 
 use super::plan::END_OF_TIME;
+use super::transfers::TransferRoom;
 use super::{BackupPlace, BackupSchedule, blocking, failed};
 use crate::Error;
 use crate::download::Chunks;
@@ -153,6 +155,7 @@ pub struct Archive {
     /// The place from which the archive is [being moved](super::moving).
     pub(super) previous: Option<Place>,
     is_in_previous: Arc<AtomicBool>,
+    pub(super) transfers: TransferRoom,
 }
 
 impl Archive {
@@ -171,7 +174,13 @@ impl Archive {
             io::Result::Ok(if names.is_empty() { place } else { place.within(&names) })
         };
         let previous = previous.map(|(place, prefix)| open(place, prefix)).transpose()?;
-        Ok(Archive { configured: open(place, prefix)?, previous, is_in_previous: Arc::default() })
+        let transfers = TransferRoom::new(&Memory::unlimited());
+        Ok(Archive { configured: open(place, prefix)?, previous, is_in_previous: Arc::default(), transfers })
+    }
+
+    /// Makes its transfers share a part of this memory.
+    pub(super) fn limited_by(self, memory: &Memory) -> Archive {
+        Archive { transfers: TransferRoom::new(memory), ..self }
     }
 
     /// Returns the place that has the cluster's directory.
@@ -303,6 +312,8 @@ impl Archive {
     /// Returns the size of the file.
     async fn put_file(&self, path: &Path, file: &FilePath) -> Result<u64, Error> {
         let size = tokio::fs::metadata(file).await.map_err(failed)?.len();
+        // The log does not wait for other uploads, because the archive would fall behind.
+        let _transfer = if size > 2 * SEGMENT_BYTES_MAX { self.transfers.for_upload(size).await } else { None };
         upload_file(&*self.store().await?, path, file).await.map_err(failed)?;
         metrics::counter!("quiver_archived_bytes_total").increment(size);
         Ok(size)
@@ -315,8 +326,8 @@ impl Archive {
         group: ShardId,
         state: State,
     ) -> impl Future<Output = io::Result<Chunks>> + use<> {
-        let (place, path) = (self.place().clone(), state.path(cluster, group));
-        async move { place.read(path, state.size).await }
+        let (place, path, transfers) = (self.place().clone(), state.path(cluster, group), self.transfers.clone());
+        async move { transfers.load(&place, state.size, place.read(path, state.size)).await }
     }
 
     /// Returns the tar file of indexes.

@@ -34,6 +34,7 @@ pub mod restore;
 mod schedule;
 mod segments;
 mod tenants;
+mod transfers;
 
 pub use archive::Backup;
 pub use cold::{ImageCheck, MissingImage};
@@ -169,7 +170,8 @@ impl Archiving {
         };
         Ok(Archiving {
             archive: Archive::open(&settings.place, &settings.prefix, settings.previous.as_ref())
-                .map_err(|source| OpenError::Folder { path, source })?,
+                .map_err(|source| OpenError::Folder { path, source })?
+                .limited_by(control.memory()),
             interval: settings.interval,
             schedule: settings.schedule,
             schedule_change: tokio::sync::Mutex::default(),

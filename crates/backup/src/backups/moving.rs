@@ -99,6 +99,7 @@ impl Archive {
             "copying the archive"
         );
         let copy = |(path, size): (Path, u64)| async move {
+            let _transfer = self.transfers.for_copy(previous, size).await;
             self.configured.copy_from((previous, &path), size, None, &path).await
         };
         futures::stream::iter(objects)

@@ -213,6 +213,7 @@ impl Backups {
             let copy = |image: Image| async move {
                 self.check_owns(directory).await?;
                 let (from, to) = (image_path(source, image.name), image_path(directory, image.name));
+                let _transfer = archive.transfers.for_copy(place, image.size).await;
                 archive
                     .place()
                     .copy_from((place, &from), image.size, Some(image.checksum), &to)

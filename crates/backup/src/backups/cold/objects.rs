@@ -103,7 +103,7 @@ impl Archive {
     pub(super) async fn put_image(&self, cluster: &str, folder: TempDir, image: Image) -> Result<Image, Error> {
         let files = fs::read_dir(folder.path()).map_err(failed)?.flatten();
         let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let (transfer, (sender, chunks)) = (self.transfers.for_upload(bytes).await, mpsc::channel(CHUNKS_AHEAD));
         let packing = task::spawn_blocking(move || pack(folder.path(), sender));
         let packed = async { packing.await.map_err(io::Error::other)? };
         let path = image_path(cluster, image.name);
@@ -116,6 +116,7 @@ impl Archive {
         };
         let digest =
             sent.await.map_err(|why| unavailable(format!("cannot write the image {path} to the archive: {why}")))?;
+        drop(transfer);
         metrics::counter!("quiver_archived_bytes_total").increment(bytes);
         let image = Image { size: digest.size, checksum: digest.checksum(), ..image };
         self.verify_image(cluster, &image).await.map(|()| image)
@@ -129,6 +130,7 @@ impl Archive {
         name: ImageName,
     ) -> Result<Image, Error> {
         let (place, path) = self.find_image(from, image).await.unwrap_or((self.place(), image_path(from, image.name)));
+        let _transfer = self.transfers.for_copy(place, image.size).await;
         let copied =
             self.place().copy_from((place, &path), image.size, Some(image.checksum), &image_path(cluster, name)).await;
         copied.map_err(|why| unavailable(unreadable(from, image, why)))?;
@@ -152,16 +154,16 @@ impl Archive {
     }
 
     /// Returns the data of an image. It is looked for elsewhere only if `cluster` lacks it.
-    async fn read_image(self, cluster: String, image: Image) -> io::Result<Chunks> {
+    async fn read_image(&self, cluster: &str, image: &Image) -> io::Result<Chunks> {
         let begun = async {
-            let mut chunks = self.place().read(image_path(&cluster, image.name), image.size).await?;
+            let mut chunks = self.place().read(image_path(cluster, image.name), image.size).await?;
             let first = chunks.try_next().await?;
             Ok::<_, io::Error>(futures::stream::iter(first.map(Ok)).chain(chunks).boxed())
         };
         match begun.await {
             Ok(chunks) => Ok(chunks),
             Err(error) => {
-                let (place, path) = self.find_image(&cluster, &image).await.ok_or(error)?;
+                let (place, path) = self.find_image(cluster, image).await.ok_or(error)?;
                 place.read(path, image.size).await
             }
         }
@@ -169,6 +171,7 @@ impl Archive {
 
     /// Reads an image, and fails unless it has the right size and checksum.
     pub(super) async fn verify_image(&self, cluster: &str, image: &Image) -> Result<(), Error> {
+        let _transfer = self.transfers.for_verifying(self.place(), image.size).await;
         let verified = async {
             let chunks = self.place().read(image_path(cluster, image.name), image.size).await?;
             Digest::of(chunks).await?.check(image.size, image.checksum)
@@ -185,8 +188,10 @@ impl Archive {
         is_wanted: &dyn Fn() -> bool,
         loader: &mut ImageLoader,
     ) -> Result<(), String> {
-        let mut download =
-            Download::start(self.clone().read_image(cluster.to_owned(), image.clone()), runtime, is_wanted);
+        let read = |archive: Archive, cluster: String, image: Image| async move {
+            archive.transfers.load(archive.place(), image.size, archive.read_image(&cluster, &image)).await
+        };
+        let mut download = Download::start(read(self.clone(), cluster.to_owned(), image.clone()), runtime, is_wanted);
         let unpacked = unpack(&mut download, loader);
         unpacked
             .and_then(|()| download.digest.check(image.size, image.checksum))
