@@ -348,3 +348,12 @@ def test_points_that_are_too_large_for_one_message_between_nodes(site):
     remote = next(node for node in nodes if not call(node, "GET", "/collections/c/cluster")["local_shards"])
     points = call(remote, "POST", f"{POINTS}/scroll", {"limit": 100})["points"]
     assert [(point["id"], point["payload"] == payload) for point in points] == [(n, True) for n in range(18)]
+
+
+def test_an_offload_does_not_parse_its_sample_of_points(site, tmp_path):
+    start(node := site.node({"BACKUPS__PATH": tmp_path}))
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}})
+    for number in range(30):
+        node.write("c", [number], payload={"items": [{"a": 1}] * 20_000})
+    with takes_at_most(node, 80):
+        call(node, "POST", "/collections/c/offload", {})

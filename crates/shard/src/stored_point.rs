@@ -20,6 +20,11 @@ impl StoredPoint {
         StoredPoint { id, vectors, payload: payload.map_or(&b"{}"[..], PayloadJson::as_bytes).to_vec() }
     }
 
+    /// Returns the size of its payload as JSON.
+    pub fn payload_len(&self) -> usize {
+        self.payload.len()
+    }
+
     /// Returns about how many bytes it takes in a command.
     pub fn bytes(&self) -> usize {
         const ID_BYTES: usize = 32;

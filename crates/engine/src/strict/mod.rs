@@ -31,9 +31,8 @@ use quiver_model::collection::{CollectionConfig, Datatype, StrictModeConfig};
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema};
 use quiver_model::filter::{Match, Predicate};
 use quiver_model::query::{GroupsRequest, IdfCorpus, QueryLevel, QueryRequest, Ranking, SearchOptions};
-use quiver_model::{
-    Condition, Filter, NamedVectors, Path, PayloadSelector, PointOp, PointSelector, Vector, VectorName, VectorSelector,
-};
+use quiver_model::vector::split_stored_name;
+use quiver_model::{Condition, Filter, NamedVectors, Path, PointOp, PointSelector, Vector, VectorName};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +46,8 @@ use rate::BucketKey;
 
 /// Points per shard that sizes are estimated from.
 const SAMPLE_POINTS: usize = 256;
+/// So much of them is in memory at once, unless a single point is larger.
+const SAMPLE_BYTES_AT_ONCE: usize = 1 << 20;
 
 /// A collection's limits and configuration.
 #[derive(Clone, Copy)]
@@ -344,13 +345,16 @@ impl SizesRead {
     fn estimated(&self, shard: &Shard, filter: Option<&Filter>, stop: &Stop) -> Result<Sizes, ReadError> {
         let points = shard.count(filter, stop)?;
         let sample = shard.scroll(None, SAMPLE_POINTS, filter, stop)?;
-        let records = shard.get(&sample, &PayloadSelector::All, &VectorSelector::All)?;
-        let (mut vector_bytes, mut payload_bytes) = (0, 0);
-        for record in &records {
-            vector_bytes += record.vectors.as_ref().map_or(0, |vectors| bytes_of(vectors, &self.datatypes));
-            payload_bytes += record.payload.as_ref().map_or(0, |payload| payload.to_json().len() as u64);
+        let (mut unread, mut seen, mut vector_bytes, mut payload_bytes) = (sample.as_slice(), 0, 0, 0);
+        while !unread.is_empty() {
+            stop.poll()?;
+            let (some, missing) = shard.read_stored(unread, SAMPLE_BYTES_AT_ONCE).map_err(ReadError::Storage)?;
+            vector_bytes += some.iter().map(|point| bytes_of(&point.vectors, &self.datatypes)).sum::<u64>();
+            payload_bytes += some.iter().map(|point| point.payload_len() as u64).sum::<u64>();
+            seen += some.len() as u64;
+            unread = &unread[some.len() + missing.len()..];
         }
-        let scaled = |bytes: u64| match records.len() as u64 {
+        let scaled = |bytes: u64| match seen {
             0 => 0,
             seen => (u128::from(bytes) * u128::from(points) / u128::from(seen)) as u64,
         };
@@ -369,7 +373,7 @@ impl ShardRead for SizesRead {
 }
 
 fn bytes_of(vectors: &NamedVectors, datatypes: &BTreeMap<VectorName, Datatype>) -> u64 {
-    let value_bytes = |name: &str| match datatypes.get(name) {
+    let value_bytes = |name: &str| match datatypes.get(split_stored_name(name).0) {
         Some(Datatype::Uint8) => 1,
         Some(Datatype::Float16) => 2,
         _ => 4,

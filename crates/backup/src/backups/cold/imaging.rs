@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quiver_cluster::{Collection, Image};
 use quiver_control::{PeerRequest, RunningShard, ShardRoute, ask, index_checksum};
+use quiver_core::memory::MemoryUse;
 use quiver_engine::error_conversions::from_read;
 use quiver_engine::strict::cold_counts;
 use quiver_model::ShardId;
@@ -80,13 +81,16 @@ impl Backups {
     async fn upload_image(&self, running: Arc<RunningShard>, collection: Arc<Collection>) -> Result<Image, Error> {
         let (archive, name) = (&self.archiving()?.archive, self.new_image_name());
         let (folder, call) = (self.snapshots.store.new_folder_to_make_room()?, self.control.begin_request()?);
+        let memory = Arc::clone(self.control.memory());
         let (folder, image) = blocking(move || {
             // A shutdown waits for this, for a while.
             let _call = call;
             let (shard, config) = (running.shard(), &collection.config);
             let is_indexed = running.is_configured_for(&collection) && !running.may_have_index_work();
             running.checkpoint()?;
+            let turn = memory.wait_for_turn(MemoryUse::Exports);
             let counts = cold_counts(config, &shard).map_err(|error| from_read(error, "making an image"))?;
+            drop(turn);
             let position = running.replica.export(folder.path())?;
             // A shard that was removed meanwhile reads as empty.
             running.check_not_removed()?;
