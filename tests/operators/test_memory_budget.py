@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import itertools
 import json
 import random
 import re
@@ -580,6 +581,55 @@ def test_the_first_values_of_many_indexes_in_many_shards(site):
         call(node, "PUT", f"{POINTS}?wait=true", {"points": points, "shard_key": "a"})
         pytest.fail(f"the write was accepted, and the node has used {peak_mib(node)} MiB")
     assert peak_mib(node) < LIMIT_MIB
+
+
+def test_a_wake_of_many_shards_with_many_indexes(site, tmp_path):
+    start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
+    payload = {f"f{n}": "a" for n in range(800)}
+    call(node, "PUT", "/collections/c", {"vectors": PLAIN, "shard_number": 50})
+    node.write("c", range(200), payload=payload)
+    call(node, "POST", "/collections/c/offload", {})
+    for field in payload:
+        call(node, "PUT", "/collections/c/index", {"field_name": field, "field_schema": "keyword"})
+    with pytest.raises(Refused, match=f"507|{TOO_LARGE}"):
+        call(node, "POST", f"{POINTS}/count", {"filter": {"must": {"has_id": [1]}}})
+    assert peak_mib(node) < LIMIT_MIB
+
+
+def test_a_text_that_its_indexes_would_copy_too_often(node):
+    for steps in itertools.product(["[]", "[0]"], repeat=5):
+        call(node, "PUT", "/collections/c/index", {"field_name": "d" + "".join(steps), "field_schema": "keyword"})
+    refuses(node, f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"d": [[[[["x" * 15_000_000]]]]]}})
+
+
+def test_a_copy_of_a_point_that_is_too_large_for_the_node_is_aborted(site):
+    start(node := site.node())
+    node.create("c")
+    for key in "abc":
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {key: "x" * 25_000_000}})
+    stop(node)
+    start(limited(node))
+    with pytest.raises(Refused, match="abort"):
+        call(node, "PUT", "/collections/copy", {"init_from": {"collection": "c"}})
+    assert "copying the point 0 needs a memory limit of 429 MiB" in node.log_tail(5_000)
+
+
+def test_a_copy_that_waits_for_a_node_does_not_hold_up_others(site):
+    first, second, last = nodes = connect_nodes([limited(site.node()) for _ in range(3)])
+    start(*nodes)
+    wait_for_voters(nodes)
+    call(first, "PUT", "/collections/a", {"vectors": PLAIN, "shard_number": 9, "replication_factor": 1})
+    for number in range(0, 10_000, 1_000):
+        first.write("a", range(number, number + 1_000), payload={"text": "x" * 4_000})
+    call(first, "PUT", "/collections/c", {"vectors": PLAIN, "sharding_method": "custom", "replication_factor": 1})
+    call(first, "PUT", "/collections/c/shards", {"shard_key": "k", "shards_number": 1, "placement": [first.peer_id()]})
+    first.write("c", range(500), "k", {"text": "x" * 4_000})
+    call(first, "PUT", "/collections/a2", {"init_from": {"collection": "a", "wait": False}, "shard_number": 4})
+    eventually(lambda: call(first, "GET", "/collections/a")["copy"]["points_count"])
+    kill(last)
+    eventually(lambda: "outcome is unknown" in first.log_tail(20_000) or not call(first, "GET", "/collections/a").get("copy"))
+    call(first, "PUT", "/collections/c2?timeout=40", {"init_from": {"collection": "c"}})
+    assert len(second.ids("c2")) == 500
 
 
 def test_aliases_and_strict_mode_do_not_grow_without_a_limit(node):

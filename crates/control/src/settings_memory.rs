@@ -20,7 +20,7 @@ use crate::{ControlPlane, Error};
 
 /// These are the sizes in one shard.
 const EMPTY_SHARD_BYTES: usize = 64 << 10;
-const ORDINARY_SHARD_BYTES: usize = 256 << 10;
+const ORDINARY_SHARD_BYTES: usize = 512 << 10;
 const DENSE_VECTOR_BYTES: usize = 14 << 10;
 const SPARSE_VECTOR_BYTES: usize = 4 << 10;
 const STOPWORD_BYTES: usize = 340;
@@ -49,11 +49,11 @@ pub(crate) fn admit_replica(
     config: &CollectionConfig,
     is_new: bool,
 ) -> Result<Pending, Error> {
-    let pending = opening.add(EMPTY_SHARD_BYTES + config_bytes(config));
+    let pending = opening.add(shard_bytes(config, true));
     let used = match pending.bytes() > ORDINARY_SHARD_BYTES {
         // The last measurement may be too old for replicas of this size.
         true => Resident::now().map(|resident| resident.anonymous_bytes + opening.get() as u64),
-        false => is_new.then(|| memory.used_bytes()),
+        false => is_new.then(|| memory.used_bytes() + opening.get() as u64),
     };
     if used > Some(memory.replica_bytes_max()) {
         let why = "the node has no memory to open this shard; delete a collection, or raise the memory limit";
@@ -206,8 +206,9 @@ impl ControlPlane {
 
         let nodes = before.layout().nodes().values().filter(|node| node.site.state != NodeState::Lost);
         let node_count = hints.node_count.unwrap_or_else(|| nodes.count()).max(1);
-        let in_shards =
-            |changed: &[&Collection]| changed.iter().map(|one| replica_bytes(one, node_count)).sum::<usize>();
+        let in_shards = |changed: &[&Collection]| {
+            changed.iter().map(|one| replica_bytes(one, node_count, hints.is_wake)).sum::<usize>()
+        };
         let own_share = in_shards(&new).saturating_sub(in_shards(&old)) / node_count;
         let is_full = own_share > 0 && self.memory.used_bytes() + own_share as u64 > self.memory.replica_bytes_max();
         // Requests that are under way keep the old version of a collection, so its copies count even if it does not grow.
@@ -268,11 +269,9 @@ fn long_key_bytes(key: &ShardKey) -> usize {
     if let ShardKey::Keyword(text) = key { text.len().saturating_sub(ORDINARY_KEY_BYTES) } else { 0 }
 }
 
-/// Returns what all replicas of a collection take on this many nodes with their first points.
-fn replica_bytes(collection: &Collection, node_count: usize) -> usize {
-    let config = &collection.config;
-    let vector_count = config.vectors.by_name.len() + config.sparse_vectors.iter().flatten().count();
-    let of_shard = EMPTY_SHARD_BYTES + config_bytes(config) + FIRST_VALUE_BYTES * vector_count;
+/// Returns what all replicas of a collection take on this many nodes, as in [`shard_bytes`].
+fn replica_bytes(collection: &Collection, node_count: usize, has_values: bool) -> usize {
+    let (config, of_shard) = (&collection.config, shard_bytes(&collection.config, has_values));
     let of_part = |key: Option<&ShardKey>, shard_count: usize| {
         let factor = key.and_then(|key| collection.key_factors.get(key)).unwrap_or(&config.replication_factor);
         (of_shard + 2 * key.map_or(0, long_key_bytes)) * shard_count * node_count.min(*factor as usize)
@@ -285,10 +284,18 @@ fn replica_bytes(collection: &Collection, node_count: usize) -> usize {
     let rotations = node_count * ROTATION_BYTES * dimensions.into_iter().sum::<usize>();
     own + rotations
         + match (collection.copy(), &collection.resharding) {
-            (Some(copy), _) => replica_bytes(&copy.collection, node_count),
+            (Some(copy), _) => replica_bytes(&copy.collection, node_count, has_values),
             (None, Some(resharding)) => of_part(resharding.key.as_ref(), resharding.children.len()),
             (None, None) => 0,
         }
+}
+
+/// Returns what a shard takes with its first vectors. If it `has_values` without a write, as after a wake, those of its payload indexes
+/// count too. Otherwise a write reserves them.
+fn shard_bytes(config: &CollectionConfig, has_values: bool) -> usize {
+    let vector_count = config.vectors.by_name.len() + config.sparse_vectors.iter().flatten().count();
+    let field_count = if has_values { config.field_indexes.len() } else { 0 };
+    EMPTY_SHARD_BYTES + config_bytes(config) + FIRST_VALUE_BYTES * (vector_count + field_count)
 }
 
 /// Returns what these settings take in one shard.

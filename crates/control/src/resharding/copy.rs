@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
+use quiver_cluster::ReshardingCommand;
 use quiver_core::memory::Memory;
 use quiver_model::ids::SlotRange;
 use quiver_model::{PointId, ShardId};
@@ -14,7 +15,7 @@ use quiver_runtime::task;
 use quiver_runtime::timing::CHILD_TIMEOUT_MIN;
 use quiver_shard::{self as shard, CopyBatch, Outcome, StoredPoint, encode_copy_batch, encode_copy_command};
 use quiver_storage::StorageError;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::RETRY_AFTER;
 use super::hand_off::{HandOff, HandOffEnd};
@@ -30,6 +31,8 @@ const COPY_ENTRIES_AT_ONCE_MAX: usize = 4;
 /// single point is larger. The encoding, the log and the store each have another copy of them.
 const COPY_ONE_IN: u64 = 64;
 const COPY_BYTES_MAX: usize = 32 << 20;
+/// A node holds a point this many times while it is copied.
+const POINT_COPIES: u64 = 6;
 /// A large entry gets this much more time, so that it is not sent a second time while the first is still being written.
 const BYTES_PER_EXTRA_SECOND: usize = 2 << 20;
 
@@ -45,6 +48,28 @@ impl CopyRoom {
         let bytes_max = memory.part(COPY_ONE_IN, COPY_BYTES_MAX).max(COPY_ENTRY_BYTES_MAX);
         CopyRoom { reading: tokio::sync::Mutex::default(), bytes: Arc::new(Semaphore::new(bytes_max)), bytes_max }
     }
+}
+
+/// The points of one entry, as the children store them.
+struct Part {
+    points: Vec<StoredPoint>,
+    missing: Vec<PointId>,
+    /// Its last point, unless it has all the IDs that were left.
+    end: Option<PointId>,
+    _room: Option<OwnedSemaphorePermit>,
+}
+
+impl Part {
+    fn take_points_of(&mut self, child: &Child) -> Vec<StoredPoint> {
+        self.points.extract_if(.., |point| child.range.owns(&point.id)).collect()
+    }
+}
+
+/// Why a batch with this token has to be sent again.
+enum Failure {
+    Refused(u64),
+    /// It may still be applied later.
+    Unknown(u64),
 }
 
 /// A new shard that is being filled.
@@ -81,13 +106,11 @@ impl HandOff {
                 let (mut after, mut ids) = (after, ids);
                 loop {
                     // Points deleted since are among the changes.
-                    let (mut points, _, _room) = self.read(&mut ids).await?;
-                    let last = if ids.is_empty() { upto.clone() } else { points.last().map(|point| point.id.clone()) };
-                    for child in &self.children {
-                        let points = points.extract_if(.., |point| child.range.owns(&point.id)).collect();
-                        self.copy_batch(child, &CopyBatch::Span { after: after.clone(), upto: last.clone(), points })
-                            .await?;
-                    }
+                    let span = |child: &Child, part: &mut Part| {
+                        let upto = part.end.clone().or_else(|| upto.clone());
+                        Some(CopyBatch::Span { after: after.clone(), upto, points: part.take_points_of(child) })
+                    };
+                    let last = self.copy_part(&mut ids, span).await?;
                     if ids.is_empty() {
                         return Ok::<(), HandOffEnd>(());
                     }
@@ -104,14 +127,12 @@ impl HandOff {
         let chunks: Vec<Vec<PointId>> = ids.chunks(COPY_POINTS_MAX).map(<[PointId]>::to_vec).collect();
         let copies = chunks.into_iter().map(|mut ids| async move {
             while !ids.is_empty() {
-                let (mut points, gone, _room) = self.read(&mut ids).await?;
-                for child in &self.children {
-                    let points: Vec<_> = points.extract_if(.., |point| child.range.owns(&point.id)).collect();
-                    let gone: Vec<_> = gone.iter().filter(|id| child.range.owns(id)).cloned().collect();
-                    if !points.is_empty() || !gone.is_empty() {
-                        self.copy_batch(child, &CopyBatch::Changes(points, gone)).await?;
-                    }
-                }
+                let changes = |child: &Child, part: &mut Part| {
+                    let points = part.take_points_of(child);
+                    let gone: Vec<_> = part.missing.iter().filter(|id| child.range.owns(id)).cloned().collect();
+                    (!points.is_empty() || !gone.is_empty()).then(|| CopyBatch::Changes(points, gone))
+                };
+                self.copy_part(&mut ids, changes).await?;
             }
             Ok::<(), HandOffEnd>(())
         });
@@ -119,41 +140,90 @@ impl HandOff {
         futures::stream::iter(copies).buffer_unordered(COPY_ENTRIES_AT_ONCE_MAX).try_collect().await
     }
 
-    /// Takes as many of the first `ids` as fit into one entry. Returns their points as the children store them, and the IDs that are missing.
-    /// The last value holds their [room](CopyRoom).
-    async fn read(
+    /// Copies and removes as many of the first `ids` as fit into one entry, and returns the [end](Part::end) of that part.
+    ///
+    /// A part holds room that other copies need, so it is dropped while a child does not respond, and read again afterwards.
+    async fn copy_part(
         &self,
         ids: &mut Vec<PointId>,
-    ) -> Result<(Vec<StoredPoint>, Vec<PointId>, impl Sized + use<>), HandOffEnd> {
-        let _reading = self.room.reading.lock().await;
+        batch_for: impl Fn(&Child, &mut Part) -> Option<CopyBatch>,
+    ) -> Result<Option<PointId>, HandOffEnd> {
+        'reading: loop {
+            for child in &self.children {
+                drop(child.renewal.lock().await);
+            }
+            let mut part = self.read(ids).await?;
+            let id_count = part.points.len() + part.missing.len();
+            for child in &self.children {
+                if let Some(batch) = batch_for(child, &mut part)
+                    && let Some(failure) = self.send(child, batch).await?
+                {
+                    drop(part);
+                    self.recover(child, failure).await?;
+                    continue 'reading;
+                }
+            }
+            ids.drain(..id_count);
+            return Ok(part.end);
+        }
+    }
+
+    /// Reads as many of the first `ids` as fit into one entry. It aborts the resharding if a point is too large for this node.
+    async fn read(&self, ids: &[PointId]) -> Result<Part, HandOffEnd> {
+        let reading = self.room.reading.lock().await;
         // While a large point has all the room, the next one is not read yet.
         drop(self.room.bytes.acquire().await);
-        let (shard, conversion, wanted) = (Arc::clone(&self.shard), Arc::clone(&self.conversion), ids.clone());
+        let (shard, conversion, wanted) = (Arc::clone(&self.shard), Arc::clone(&self.conversion), ids.to_vec());
         let (points, missing) = blocking(move || {
             let (mut points, missing) = shard.read_stored(&wanted, COPY_ENTRY_BYTES_MAX)?;
             points.iter_mut().for_each(|point| conversion.apply(&mut point.vectors));
             Ok((points, missing))
         })
         .await?;
-        ids.drain(..points.len() + missing.len());
-        let bytes = points.iter().map(StoredPoint::bytes).sum::<usize>().min(self.room.bytes_max);
-        Ok((points, missing, Arc::clone(&self.room.bytes).acquire_many_owned(bytes as u32).await))
+        let bytes: usize = points.iter().map(StoredPoint::bytes).sum();
+        if let [point] = points.as_slice()
+            && POINT_COPIES * bytes as u64 > self.control.memory.limit_bytes()
+        {
+            let needed_mib = (POINT_COPIES * bytes as u64) >> 20;
+            let why = format!("copying the point {} needs a memory limit of {needed_mib} MiB", point.id);
+            drop((points, reading));
+            tracing::error!(shard = %self.running.id, why, "aborting a copy or resharding");
+            self.report(ReshardingCommand::Abort { id: self.id }).await?;
+            return Err(HandOffEnd::Failed(why));
+        }
+        let end = points.last().filter(|_| points.len() + missing.len() < ids.len()).map(|point| point.id.clone());
+        let room = Arc::clone(&self.room.bytes).acquire_many_owned(bytes.min(self.room.bytes_max) as u32).await;
+        Ok(Part { points, missing, end, _room: room.ok() })
     }
 
-    /// Returns once the child has applied it.
-    pub(super) async fn copy_batch(&self, child: &Child, copy_batch: &CopyBatch) -> Result<(), HandOffEnd> {
-        loop {
-            let token = child.token.load(Ordering::Acquire);
-            match self.propose(child, encode_copy_batch(self.running.id, token, copy_batch)).await? {
-                Some(Outcome { refused: None, .. }) => return Ok(()),
-                Some(_) => {
-                    // Another task may have replaced the token.
-                    let _renewal = child.renewal.lock().await;
-                    if child.token.load(Ordering::Acquire) == token {
-                        return Err(HandOffEnd::Superseded);
-                    }
-                }
-                None => self.renew_token(child, token).await?,
+    /// Returns once the child is sealed.
+    pub(super) async fn seal(&self, child: &Child) -> Result<(), HandOffEnd> {
+        while let Some(failure) = self.send(child, CopyBatch::Seal).await? {
+            self.recover(child, failure).await?;
+        }
+        Ok(())
+    }
+
+    /// Proposes a batch, for a limited time. It returns `None` once the child has applied it.
+    async fn send(&self, child: &Child, batch: CopyBatch) -> Result<Option<Failure>, HandOffEnd> {
+        let token = child.token.load(Ordering::Acquire);
+        let command = encode_copy_batch(self.running.id, token, &batch);
+        drop(batch);
+        Ok(match self.propose(child, command).await? {
+            Some(Outcome { refused: None, .. }) => None,
+            Some(_) => Some(Failure::Refused(token)),
+            None => Some(Failure::Unknown(token)),
+        })
+    }
+
+    /// Waits until a child can be sent a batch again.
+    async fn recover(&self, child: &Child, failure: Failure) -> Result<(), HandOffEnd> {
+        match failure {
+            Failure::Unknown(token) => self.renew_token(child, token).await,
+            Failure::Refused(token) => {
+                // Another task may have replaced the token.
+                let _renewal = child.renewal.lock().await;
+                if child.token.load(Ordering::Acquire) == token { Err(HandOffEnd::Superseded) } else { Ok(()) }
             }
         }
     }
@@ -187,10 +257,10 @@ impl HandOff {
         }
     }
 
-    /// `None`: the outcome is unknown; it may still be applied later.
+    /// It returns `None` if the outcome is unknown, so that it may still be applied later, or if the child has not accepted it in time.
     async fn propose(&self, child: &Child, command: Vec<u8>) -> Result<Option<Outcome>, HandOffEnd> {
-        let command = Bytes::from(command);
-        loop {
+        let (command, began) = (Bytes::from(command), Instant::now());
+        while began.elapsed() < CHILD_TIMEOUT_MIN {
             self.now()?;
             let collection = self.control.current_resharding(self.id).ok_or(HandOffEnd::Over)?.0;
             if let Ok(shard_route) = self.control.shard_route(&collection, child.id) {
@@ -217,6 +287,7 @@ impl HandOff {
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
+        Ok(None)
     }
 }
 

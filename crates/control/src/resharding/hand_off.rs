@@ -11,7 +11,7 @@ use quiver_model::collection::Conversion;
 use quiver_model::ids::SlotRange;
 use quiver_raft::ProposeError;
 use quiver_runtime::timing::{CHILD_TIMEOUT_MAX, CHILD_TIMEOUT_MIN};
-use quiver_shard::{self as shard, CopyBatch, Fence, Shard, encode_copy_command};
+use quiver_shard::{self as shard, Fence, Shard, encode_copy_command};
 use quiver_storage::StorageError;
 
 use super::copy::{Child, CopyRoom, blocking};
@@ -157,7 +157,7 @@ impl HandOff {
             copies += 1;
             if is_fenced {
                 for child in &self.children {
-                    self.copy_batch(child, &CopyBatch::Seal).await?;
+                    self.seal(child).await?;
                 }
                 self.report(ReshardingCommand::HandedOff { id, round, parent, claim: self.claim }).await?;
             } else if !now.ready.contains(&parent)
@@ -234,7 +234,7 @@ impl HandOff {
         }
     }
 
-    async fn report(&self, command: ReshardingCommand) -> Result<(), HandOffEnd> {
+    pub(super) async fn report(&self, command: ReshardingCommand) -> Result<(), HandOffEnd> {
         match self.control.change_meta(&MetaCommand::Reshard(command)).await {
             Ok((_, MetaChange::ReshardingChanged)) => Ok(()),
             Ok(_) => Err(HandOffEnd::Over),

@@ -70,6 +70,12 @@ pub struct Bm25Scoring<'a> {
 
 stored_fields!(TokenIndex: dictionary, texts, blank, several, document_count, token_count);
 
+/// Sorts the tokens of each element, and keeps one of each.
+fn drop_repetitions(numbers: &mut Vec<u32>) {
+    numbers.split_mut(|number| *number == ELEMENT_END).for_each(<[u32]>::sort_unstable);
+    numbers.dedup_by(|number, last| number == last && *number != ELEMENT_END);
+}
+
 impl TokenIndex {
     pub(super) fn new(keeps_order: bool, placement: &Placement) -> TokenIndex {
         TokenIndex {
@@ -97,12 +103,20 @@ impl TokenIndex {
         if elements.text_count() == 0 {
             return;
         }
-        let mut numbers: Vec<u32> = Vec::with_capacity(elements.entry_count() + elements.text_count());
+        // A text may repeat a few tokens millions of times.
+        const CLEANED_MIN: usize = 1 << 16;
+        let cleaned_min = if self.keeps_order { usize::MAX } else { CLEANED_MIN };
+        let mut numbers: Vec<u32> = Vec::with_capacity(cleaned_min.min(elements.entry_count() + elements.text_count()));
+        let mut next_cleanup = cleaned_min;
         elements.for_each(|tokens| {
             for token in tokens {
                 let number = self.dictionary.intern(token.as_bytes());
                 self.dictionary.add_slot(number, slot);
                 numbers.push(number);
+                if numbers.len() >= next_cleanup {
+                    drop_repetitions(&mut numbers);
+                    next_cleanup = 2 * numbers.len() + CLEANED_MIN;
+                }
             }
             numbers.push(ELEMENT_END);
         });
@@ -113,8 +127,7 @@ impl TokenIndex {
     /// The same for tokens that the dictionary has, as [`TokenIndex::text`] returns them. The caller adds the slot to them there.
     pub(super) fn put_numbers(&mut self, slot: u32, mut numbers: Vec<u32>) {
         if !self.keeps_order {
-            numbers.split_mut(|number| *number == ELEMENT_END).for_each(<[u32]>::sort_unstable);
-            numbers.dedup_by(|number, last| number == last && *number != ELEMENT_END);
+            drop_repetitions(&mut numbers);
         }
         self.several.extend(numbers.contains(&ELEMENT_END).then_some(slot));
         let count = leading_bits(token_count(&numbers));

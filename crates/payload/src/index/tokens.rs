@@ -1,11 +1,15 @@
 //! The tokens of a point's texts, between the tokenizer and the index.
 
-/// Tokens in their order. A token that extends the one before it shares its bytes, so all prefixes of a word take four bytes each.
+const LONG_STEP: u8 = u8::MAX;
+
+/// Tokens in their order. A token that extends the one before it shares its bytes, so all prefixes of a word take one byte each.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Tokens {
     text: String,
-    /// Twice the number of bytes that each token adds to `text`, plus one if it extends the token before it.
-    steps: Vec<u32>,
+    /// Twice the number of bytes that each token adds to `text`, plus one if it extends the token before it. That is
+    /// [`LONG_STEP`] if it is too large, and then stands in `long_steps`.
+    steps: Vec<u8>,
+    long_steps: Vec<u32>,
     /// The offset of the last token in `text`.
     last_start: usize,
 }
@@ -17,7 +21,9 @@ impl Tokens {
             self.last_start = self.text.len();
         }
         let (extends, added) = (added.is_some(), added.unwrap_or(token));
-        self.steps.push((added.len() as u32) << 1 | u32::from(extends));
+        let step = (added.len() as u32) << 1 | u32::from(extends);
+        self.steps.push(step.min(LONG_STEP.into()) as u8);
+        self.long_steps.extend((step >= LONG_STEP.into()).then_some(step));
         self.text.push_str(added);
     }
 
@@ -26,7 +32,9 @@ impl Tokens {
     }
 
     fn iter(&self) -> impl Iterator<Item = &str> {
-        self.steps.iter().scan(0..0, |range, step| {
+        let mut long_steps = self.long_steps.iter();
+        self.steps.iter().scan(0..0, move |range, step| {
+            let step = if *step == LONG_STEP { *long_steps.next()? } else { u32::from(*step) };
             *range = if step & 1 == 1 { range.start } else { range.end }..range.end + (step >> 1) as usize;
             Some(&self.text[range.clone()])
         })
@@ -86,5 +94,12 @@ mod tests {
         let all = ["g", "gr", "grü", "grün", "grün", "gr", "x", "", "xy"];
         let tokens = Texts::from_iter([&all[..2], &[], &all[2..]]).tokens;
         assert_eq!((tokens.iter().collect::<Vec<_>>(), tokens.text.as_str()), (all.to_vec(), "grüngrxxy"));
+    }
+
+    #[test]
+    fn long_tokens_come_back() {
+        let all = [126, 253, 381, 1, 127, 0, 128, 100_000].map(|len| "x".repeat(len));
+        let all = Vec::from_iter(all.iter().map(String::as_str).chain(["y"]));
+        assert_eq!(Texts::from_iter([&all]).tokens.iter().collect::<Vec<_>>(), all);
     }
 }

@@ -8,7 +8,7 @@ use quiver_model::payload::ResultPayload;
 use quiver_model::point::vectors_bytes;
 use quiver_model::{NamedVectors, PointId, PointVersion, Slot, VectorName};
 use quiver_paging::slots::{PointLocation, SLOT_COUNT_MAX};
-use quiver_payload::index::{FieldSpec, Signature};
+use quiver_payload::index::{FieldSpec, FieldValues, Signature};
 use quiver_storage::StorageError;
 
 use super::Applier;
@@ -105,8 +105,10 @@ impl Applier {
     /// Updates the memory after a batch, some points at a time: searches wait for these only.
     pub(super) fn update_memory(&self, updates: impl IntoIterator<Item = MemoryUpdate>) -> Result<(), StorageError> {
         let (mut some, mut bytes) = (Vec::new(), 0);
+        // Each index gets a selection of each point, even if that is empty.
+        let point_bytes = self.state.fields.read().index_count() * size_of::<FieldValues>();
         for update in updates {
-            bytes += update.indexed_bytes();
+            bytes += point_bytes + update.indexed_bytes();
             some.push(update);
             if some.len() >= UPDATE_POINTS_MAX || bytes >= UPDATE_BYTES_MAX {
                 self.update_some(some.drain(..))?;

@@ -235,6 +235,11 @@ impl FieldSet {
         self.ready.values()
     }
 
+    /// Returns the number of indexes that a change of a point has to update, without the few automatic ones.
+    pub(crate) fn index_count(&self) -> usize {
+        self.ready.len() + self.building.len()
+    }
+
     /// The ready ones that the collection lists.
     pub(crate) fn of_collection(&self) -> impl Iterator<Item = &FieldIndex> {
         self.ready().filter(|index| !matches!(index.spec().kind, FieldIndexKind::Expiry(_)))
