@@ -107,15 +107,6 @@ def test_a_change_that_would_make_a_payload_too_large(site, method):
     assert payloads == [{"words": [0] * 30_000}, {"words": [{"a": value}]}]
 
 
-def test_the_repeated_prefixes_of_a_text_take_little_memory(site):
-    node = create(site)
-    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "tokenizer": "prefix"}})
-    change = {"points": [0], "payload": {"text": "abcdefghijklmnopqrstuvwxyz " * 750_000}}
-    with takes_at_most(node, 190):
-        call(node, "POST", f"{POINTS}/payload?wait=true", change)
-    assert count(node, {"key": "text", "match": {"text": "abc"}}) == 1
-
-
 def test_a_change_of_many_points_in_many_shards_with_many_indexes(site):
     node = create(site, 0, shard_number=8)
     for number in range(200):

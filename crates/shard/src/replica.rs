@@ -14,7 +14,6 @@ use quiver_model::{CollectionConfig, ShardId};
 use quiver_paging::checkpoint::Join;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
-use crate::command::may_add_data;
 use crate::first_values::FirstValues;
 use crate::maintenance::{distrust_checkpoints, import_checkpoint, open_lazily, storage_error};
 use crate::state::automatic::Automation;
@@ -109,7 +108,7 @@ impl Replica {
 
     /// Reserves memory for the vectors and indexes that a command may be the first to fill. It returns false if there is too little.
     pub(crate) fn reserve_first_values(&self, command: &[u8]) -> bool {
-        self.first_values.reserve(&self.memory, command.len(), || may_add_data(command))
+        self.first_values.reserve(&self.memory, command, || self.shard())
     }
 
     /// Whether there is memory for the state of another replica.

@@ -130,7 +130,7 @@ impl HandOff {
                 let changes = |child: &Child, part: &mut Part| {
                     let points = part.take_points_of(child);
                     let gone: Vec<_> = part.missing.iter().filter(|id| child.range.owns(id)).cloned().collect();
-                    (!points.is_empty() || !gone.is_empty()).then(|| CopyBatch::Changes(points, gone))
+                    (!points.is_empty() || !gone.is_empty()).then_some(CopyBatch::Changes(points, gone))
                 };
                 self.copy_part(&mut ids, changes).await?;
             }

@@ -181,3 +181,27 @@ fn long_lists_and_many_conditions_take_no_more() {
         }
     }
 }
+
+/// This is about indexes, but a test binary can have only one allocator.
+#[test]
+fn an_index_takes_little_memory_for_the_repeated_prefixes_of_a_text() {
+    let params = TextParams { tokenizer: Some(TokenizerKind::Prefix), ..TextParams::default() };
+    let spec = Arc::new(FieldSpec::new("text".parse().unwrap(), FieldIndexKind::Text(params)));
+    // The first text has more distinct tokens than a selection remembers, and only then begins to repeat one.
+    let distinct: String = (0..140_000).map(|number| format!("{number} ")).collect();
+    let repeated = "abcdefghijklmnopqrstuvwxyz ".repeat(100_000);
+    let peak_of = |text: String| {
+        let payload = Payload([("text".to_owned(), text.into())].into_iter().collect());
+        let mut index = FieldIndex::new(Arc::clone(&spec), Placement::default());
+        let values = spec.select(&payload);
+        let entry_count = values.entry_count();
+        HELD.set((0, 0));
+        index.put(Slot(0), values);
+        let peak = HELD.get().1;
+        assert!(index.holds(Slot(0), Some(&payload)));
+        (entry_count, peak)
+    };
+    assert_eq!(peak_of(repeated.clone()).0, 26);
+    let growth = peak_of(distinct.clone() + &repeated).1 - peak_of(distinct).1;
+    assert!(growth < repeated.len() as isize, "{growth}");
+}

@@ -97,9 +97,7 @@ impl FieldIndex {
             }
             FieldIndexKind::Float => Kind::Float(Ordered::new(at)),
             FieldIndexKind::Geo => Kind::Geo(GeoIndex::new(at)),
-            FieldIndexKind::Text(params) => {
-                Kind::Text(TokenIndex::new(params.phrase_matching == Some(true) || params.scoring == Some(true), at))
-            }
+            FieldIndexKind::Text(_) => Kind::Text(TokenIndex::new(spec.keeps_order(), at)),
             FieldIndexKind::Bool => Kind::Bool(Lookup::new(at)),
             FieldIndexKind::Datetime | FieldIndexKind::Expiry(_) => Kind::Datetime(Ordered::new(at)),
             FieldIndexKind::Uuid => Kind::Uuid(Lookup::new(at)),

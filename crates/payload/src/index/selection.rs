@@ -1,6 +1,6 @@
 //! What a field index stores of one payload: the values of its kind that its path selects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use quiver_model::datetime::Timestamp;
@@ -90,9 +90,27 @@ impl FieldSpec {
         }
     }
 
+    /// Returns whether this is a text index that stores the order and the repetitions of tokens.
+    pub(super) fn keeps_order(&self) -> bool {
+        self.has_phrases() || self.text_params().is_some_and(|params| params.scoring == Some(true))
+    }
+
     fn add_text(&self, text: &str, texts: &mut Texts) {
+        /// The repetitions in a longer text are dropped here, because the index does that under a lock.
+        const LONG_BYTES: usize = 64 << 10;
+        const REMEMBERED_MAX: usize = 1 << 17;
+        let Some(tokenizer) = self.tokenizer() else { return };
+        if text.len() <= LONG_BYTES || self.keeps_order() {
+            return texts.push(|add| tokenizer.each_token(text, |token| add(&token)));
+        }
+        let mut seen = HashSet::new();
         texts.push(|add| {
-            self.tokenizer().into_iter().for_each(|tokenizer| tokenizer.each_token(text, |token| add(&token)))
+            tokenizer.each_token(text, |token| {
+                if !seen.contains(&token) {
+                    add(&token);
+                    seen.extend((seen.len() < REMEMBERED_MAX).then_some(token));
+                }
+            });
         });
     }
 

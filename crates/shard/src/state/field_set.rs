@@ -240,6 +240,12 @@ impl FieldSet {
         self.ready.len() + self.building.len()
     }
 
+    /// Returns the paths of the indexes that have no value yet.
+    pub(crate) fn without_values(&self) -> impl Iterator<Item = &Path> {
+        let all = self.ready().chain(self.building.values().map(|building| &building.index));
+        all.filter(|index| index.point_count() == 0).map(|index| &index.spec().path)
+    }
+
     /// The ready ones that the collection lists.
     pub(crate) fn of_collection(&self) -> impl Iterator<Item = &FieldIndex> {
         self.ready().filter(|index| !matches!(index.spec().kind, FieldIndexKind::Expiry(_)))
