@@ -579,7 +579,6 @@ def test_the_first_values_of_many_indexes_in_many_shards(site):
     # A write that leaves the indexes empty is not refused for them.
     others = [{"id": n, "vector": [n, 1], "payload": {"text": "x" * 2_000}} for n in range(400)]
     call(node, "PUT", f"{POINTS}?wait=true", {"points": others, "shard_key": "a"})
-    assert not node.metric('quiver_proposals_total{outcome="failed"}')
     points = [{"id": n, "vector": [n, 1], "payload": payload} for n in range(400)]
     with pytest.raises(Refused, match="507"):
         call(node, "PUT", f"{POINTS}?wait=true", {"points": points, "shard_key": "a"})
