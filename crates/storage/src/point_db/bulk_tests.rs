@@ -32,8 +32,9 @@ fn a_dump_with_large_values_is_written_in_parts_and_loaded_whole() {
     let source = open(&folder.path().join("source")).shard(ShardId(3));
     filled(&source, 100);
     let (mut batch, large) = (source.batch(), Vector::Multi(MultiVector::new(4, vec![0.1; 1_500_000]).unwrap()));
-    for number in [1, 2, 3, 4, 50, 51, 99] {
-        batch.put_vector(&PointId::Num(number), "large", &large);
+    let ids = Vec::from_iter(contents(&source).into_keys());
+    for place in [1, 2, 3, 4, 50, 51, 99] {
+        batch.put_vector(&ids[place], "large", &large);
     }
     source.commit(batch).unwrap();
     let parts = std::cell::Cell::new(0);
