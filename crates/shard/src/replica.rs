@@ -177,7 +177,7 @@ impl Replica {
     pub fn export(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
         let shard = self.shard();
         let take_turn = || shard.state.check_kept().map(|()| self.memory.wait_for_turn(MemoryUse::Exports));
-        let position = shard.applier.whole_view().dump_beside_reserve(folder, true, take_turn)?;
+        let position = shard.applier.whole_view().dump_in_turns(folder, true, take_turn)?;
         // If this fails, the receiver rebuilds them.
         let _ = shard.export_checkpoint(folder);
         Ok(position)
@@ -186,7 +186,7 @@ impl Replica {
     /// As [`Replica::export`], without the indexes. Fails rather than use up the reserve of the device.
     pub fn export_points(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
         let take_turn = || Ok(self.memory.wait_for_turn(MemoryUse::Exports));
-        self.shard().applier.whole_view().dump_beside_reserve(folder, false, take_turn)
+        self.shard().applier.whole_view().dump_in_turns(folder, false, take_turn)
     }
 
     /// Prepares a shard that was opened without indexes for its export to a collection with these settings. Its log may have ended before or

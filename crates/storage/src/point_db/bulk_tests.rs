@@ -39,7 +39,7 @@ fn a_dump_with_large_values_is_written_in_parts_and_loaded_whole() {
     source.commit(batch).unwrap();
     let parts = std::cell::Cell::new(0);
     let count_part = || Ok(parts.replace(parts.get() + 1));
-    source.view().dump_beside_reserve(folder.path(), true, count_part).unwrap();
+    source.view().dump_in_turns(folder.path(), true, count_part).unwrap();
     assert_eq!(parts.get(), 3);
     let target = open(&folder.path().join("target")).shard(TARGET);
     target.load(folder.path(), Some(b"here")).unwrap();

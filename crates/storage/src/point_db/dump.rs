@@ -42,15 +42,25 @@ impl ReadView<'_> {
     }
 
     /// As [`ReadView::dump`], but fails rather than use up the reserve of the device, or half of it if that `makes_room`, and ends
-    /// with the first error of `check`. That is called before each part, and its result is kept until the part has been written.
-    pub fn dump_beside_reserve<T>(
+    /// with the first error of `check`, which is called again and again.
+    pub fn dump_beside_reserve(
         &self,
         folder: &Path,
         makes_room: bool,
-        check: impl Fn() -> Result<T, StorageError>,
+        check: impl Fn() -> Result<(), StorageError>,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        self.dump_in_turns(folder, makes_room, check)
+    }
+
+    /// Like [`ReadView::dump_beside_reserve`]. It calls `take_turn` before each part, and keeps the result until that has been written.
+    pub fn dump_in_turns<T>(
+        &self,
+        folder: &Path,
+        makes_room: bool,
+        take_turn: impl Fn() -> Result<T, StorageError>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let has_space = || self.store.store.rocks.check_free_space_in(folder, || makes_room);
-        self.dump_while(folder, || check().and_then(|turn| has_space().map(|()| turn)))
+        self.dump_while(folder, || take_turn().and_then(|turn| has_space().map(|()| turn)))
     }
 
     fn dump_while<T>(
