@@ -12,6 +12,10 @@ from bucket import Bucket  # noqa: E402
 from deployment import Deployment  # noqa: E402
 
 
+def pytest_configure(config):
+    config.addinivalue_line("markers", "long: only `make release-check` runs this test, because it moves hundreds of megabytes")
+
+
 @pytest.fixture
 def site():
     with Deployment() as deployment:

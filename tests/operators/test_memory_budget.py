@@ -194,6 +194,7 @@ def test_too_many_hits_with_long_ids(node):
     refuses(node, f"{POINTS}/query/batch", {"searches": [{"query": [0, 0], "limit": 1_000}] * 250})
 
 
+@pytest.mark.long
 def test_a_response_that_grows_by_its_escapes(node):
     node.write("c", range(1, 601))
     call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": {"text": "\x01" * 100_000}})
@@ -371,6 +372,7 @@ def test_shards_upsert_many_small_points_in_turn(node):
     assert call(node, "POST", "/collections/many/points/count", {})["count"] == 230_000
 
 
+@pytest.mark.long
 def test_shards_scan_large_payloads_in_turn(node):
     call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 48})
     node.write("many", range(64))
@@ -391,6 +393,7 @@ def test_a_follower_does_not_parse_the_payload_of_a_change(site):
     assert peak_mib(nodes[2]) < LIMIT_MIB / 2
 
 
+@pytest.mark.long
 def test_a_snapshot_with_points_that_are_too_large_for_the_memory(node):
     node.write("c", [1, 2])
     for key in "abcd":
@@ -411,6 +414,7 @@ def test_a_read_whose_long_list_fits_twice_but_not_three_times(node, path):
             assert re.search(TOO_LARGE, str(refusal))
 
 
+@pytest.mark.long
 def test_a_start_makes_room_for_scattered_vectors_without_codes(node):
     names, point_count = [f"v{n}" for n in range(20)], 140_000
     vectors = dict.fromkeys(names, {"size": 128, "distance": "Manhattan"})
@@ -493,6 +497,7 @@ def until_refused(change, count_max, clients=1):
 
 
 @pytest.mark.parametrize("kind", ["vectors", "collections"])
+@pytest.mark.long
 def test_small_changes_of_settings_in_many_shards_add_up(site, kind):
     start(node := limited(site.node()))
     config = {"vectors": {f"v{n}": PLAIN for n in range(8)}, "shard_number": 128}
@@ -545,6 +550,7 @@ def test_replicas_whose_settings_do_not_fit_are_refused_or_stay_closed(site):
     assert peak_mib(other) < LIMIT_MIB
 
 
+@pytest.mark.long
 def test_reads_do_not_wake_more_shards_than_fit(site, tmp_path):
     start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
     call(node, "PUT", "/collections/c", {"vectors": {f"v{n}": PLAIN for n in range(60)}, "sharding_method": "custom"})
@@ -555,6 +561,7 @@ def test_reads_do_not_wake_more_shards_than_fit(site, tmp_path):
     assert peak_mib(node) < LIMIT_MIB
 
 
+@pytest.mark.long
 def test_shards_with_large_payloads_are_offloaded_woken_and_copied_in_turn(site, tmp_path):
     start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
     call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "sharding_method": "custom"})
@@ -586,6 +593,7 @@ def test_the_first_values_of_many_indexes_in_many_shards(site):
     assert peak_mib(node) < LIMIT_MIB
 
 
+@pytest.mark.long
 def test_a_wake_of_many_shards_with_many_indexes(site, tmp_path):
     start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
     payload = {f"f{n}": "a" for n in range(800)}
@@ -635,6 +643,7 @@ def test_a_copy_that_waits_for_a_node_does_not_hold_up_others(site):
     assert len(second.ids("c2")) == 500
 
 
+@pytest.mark.long
 def test_aliases_and_strict_mode_do_not_grow_without_a_limit(node):
     def names(number):
         return [f"{number}_{n:x<200}" for n in range(20_000)]
@@ -657,6 +666,7 @@ def test_aliases_and_strict_mode_do_not_grow_without_a_limit(node):
     assert len(call(node, "GET", "/aliases")["aliases"]) > 70_000
 
 
+@pytest.mark.long
 def test_a_long_value_on_a_text_index_and_a_bm25_query_in_many_languages_need_little(node):
     create_text_indexes(node)
     for number, text in enumerate([long_words(200), long_words(201), "y" * 20_000], 1):
@@ -685,6 +695,7 @@ def with_shards_on_limited_node(site, shard_count):
     return nodes
 
 
+@pytest.mark.long
 def test_a_node_limits_the_filters_and_responses_of_reads_through_another_node(site):
     first, other = with_shards_on_limited_node(site, 1)
     first.write("c", [1], "a", {"text": "x" * 20_000_000})
@@ -700,6 +711,7 @@ def test_a_node_limits_the_filters_and_responses_of_reads_through_another_node(s
     eventually(lambda: other.metric("quiver_request_memory_bytes") == 0)
 
 
+@pytest.mark.long
 def test_shards_read_the_large_segments_of_a_backup_in_turn(site, tmp_path):
     start(node := limited(site.node({"BACKUPS__PATH": tmp_path})))
     call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 8})
@@ -713,6 +725,7 @@ def test_shards_read_the_large_segments_of_a_backup_in_turn(site, tmp_path):
     assert peak_mib(node) < LIMIT_MIB
 
 
+@pytest.mark.long
 def test_the_reads_of_one_request_do_not_refuse_each_other_on_another_node(site):
     """The other node has room for the filter in only some of its shards at a time."""
     first, _ = with_shards_on_limited_node(site, 6)
@@ -735,6 +748,7 @@ def delete_by_long_text(node, name, size):
     call(node, "POST", f"/collections/{name}/points/delete", {"filter": {"must": {"key": "text", "match": {"value": "x" * size}}}})
 
 
+@pytest.mark.long
 def test_a_large_write_to_many_shards_and_its_replay(node):
     call(node, "PUT", "/collections/wide", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 32})
     node.write("wide", range(100))
@@ -745,6 +759,7 @@ def test_a_large_write_to_many_shards_and_its_replay(node):
     assert eventually(lambda: node.ids("wide")) == list(range(100))
 
 
+@pytest.mark.long
 def test_large_entries_are_not_held_for_a_node_that_is_down(site):
     *others, absent = nodes = connect_nodes([limited(site.node()) for _ in range(3)])
     start(*nodes)
@@ -760,6 +775,7 @@ def test_large_entries_are_not_held_for_a_node_that_is_down(site):
     assert max(map(peak_mib, nodes)) < LIMIT_MIB
 
 
+@pytest.mark.long
 def test_points_of_other_nodes_are_refused_before_they_arrive(site):
     first, other = nodes = connect_nodes([limited(site.node()), site.node()])
     start(*nodes)
@@ -774,6 +790,7 @@ def test_points_of_other_nodes_are_refused_before_they_arrive(site):
     assert peak_mib(first) < LIMIT_MIB
 
 
+@pytest.mark.long
 def test_a_snapshot_with_very_large_payloads_is_recovered(node):
     call(node, "PUT", "/collections/large", {"vectors": {"size": 2, "distance": "Dot"}})
     text = random.Random(0).randbytes(16_000_000).hex()
