@@ -1,11 +1,9 @@
 """Searches whose vectors are on disk read few of them, and give the same results as if each shard had rescored by itself."""
 
-import collections
 import concurrent.futures
 import contextlib
 import re
 import threading
-import time
 
 import jwt
 import numpy as np
@@ -21,13 +19,8 @@ SEPARATELY = {"params": {"quantization": {"oversampling": 1.001}}}
 VECTORS, QUERIES = (np.random.default_rng(count).integers(-50, 50, (count, DIM)) for count in (COUNT, 10))
 RNG = np.random.default_rng(0)
 EVEN = {"must": [{"key": "even", "match": {"value": True}}]}
-#: The time that the current test has spent on writes, by collection.
-write_seconds = collections.Counter()
-
-
-@pytest.fixture(autouse=True)
-def forget_earlier_writes():
-    write_seconds.clear()
+#: After this many reads from the page cache, the vectors of a node count as cached.
+CACHED_READS = 1_024
 
 
 def create(node, name, shards, distance="Euclid", is_ivf=False, **options):
@@ -39,9 +32,7 @@ def create(node, name, shards, distance="Euclid", is_ivf=False, **options):
 
 def write(node, name, ids, vectors, key=None, payload=lambda n: {"even": n % 2 == 0}):
     batch = {"ids": list(ids), "vectors": vectors.tolist(), "payloads": list(map(payload, ids))}
-    started = time.monotonic()
     call(node, "PUT", f"/collections/{name}/points?wait=true", {"batch": batch, "shard_key": key})
-    write_seconds[name] += time.monotonic() - started
 
 
 def fill(node, name, vectors=VECTORS, **options):
@@ -76,10 +67,9 @@ def assert_fewer_reads(nodes, name, share, **options):
 
 def assert_below(nodes, count, limit):
     """Compares two numbers of reads. It may skip the test, so call it after the checks of results."""
-    # A shard also flushes when it has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
-    has_flushed = any(node.metric('quiver_vector_reads_total{source="page_cache"}') for node in nodes)
-    if count >= limit and has_flushed and max(write_seconds.values()) >= 1:
-        pytest.skip("slow writes have caused a flush, so the shards need not share their rescoring")
+    # A node also flushes when any of its shards has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
+    if count >= limit and any((node.metric('quiver_vector_reads_total{source="page_cache"}') or 0) >= CACHED_READS for node in nodes):
+        pytest.skip("the vectors were flushed and count as cached, so the shards need not share their rescoring")
     assert 0 < count < limit
 
 
