@@ -2,6 +2,9 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::ptr::{self, NonNull};
+
+use crate::overflow::{self, LARGE_BYTES};
 
 /// A poll looks at the budget after its thread has allocated this much.
 const CHECK_INTERVAL_BYTES: usize = 256 << 10;
@@ -48,27 +51,34 @@ pub(crate) fn note_freed(bytes: usize) {
     COUNTS.with(|counts| counts.freed.set(counts.freed.get().wrapping_add(bytes)));
 }
 
-// SAFETY: Every call is passed on to the system's allocator unchanged.
+// SAFETY: A block is either the system allocator's or a mapping of its own, and it is freed in the way in which it was allocated.
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note_allocated(layout.size() + OVERHEAD_BYTES);
         // SAFETY: The caller meets the same conditions.
-        unsafe { System.alloc(layout) }
+        unsafe { if layout.size() < LARGE_BYTES { System.alloc(layout) } else { alloc_large(layout, System::alloc) } }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note_allocated(layout.size() + OVERHEAD_BYTES);
         // SAFETY: The caller meets the same conditions.
-        unsafe { System.alloc_zeroed(layout) }
+        unsafe {
+            match layout.size() < LARGE_BYTES {
+                true => System.alloc_zeroed(layout),
+                false => alloc_large(layout, System::alloc_zeroed),
+            }
+        }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         note_freed(layout.size() + OVERHEAD_BYTES);
         // SAFETY: The caller meets the same conditions.
-        unsafe { System.dealloc(block, layout) }
+        unsafe {
+            if layout.size() < LARGE_BYTES { System.dealloc(block, layout) } else { dealloc_large(block, layout) }
+        }
     }
 
     #[inline]
@@ -76,7 +86,54 @@ unsafe impl GlobalAlloc for CountingAllocator {
         note_allocated(new_size);
         note_freed(layout.size());
         // SAFETY: The caller meets the same conditions.
-        unsafe { System.realloc(block, layout, new_size) }
+        unsafe {
+            match layout.size().max(new_size) < LARGE_BYTES {
+                true => System.realloc(block, layout, new_size),
+                false => realloc_large(block, layout, new_size),
+            }
+        }
+    }
+}
+
+/// Allocates a block in a file, or else with `in_memory`.
+///
+/// # Safety
+/// The conditions are those of [`GlobalAlloc::alloc`].
+#[cold]
+unsafe fn alloc_large(layout: Layout, in_memory: unsafe fn(&System, Layout) -> *mut u8) -> *mut u8 {
+    // SAFETY: The caller meets the same conditions.
+    overflow::map(layout, 0).map_or_else(|| unsafe { in_memory(&System, layout) }, NonNull::as_ptr)
+}
+
+/// # Safety
+/// The conditions are those of [`GlobalAlloc::dealloc`].
+#[cold]
+unsafe fn dealloc_large(block: *mut u8, layout: Layout) {
+    // SAFETY: The caller meets the same conditions.
+    unsafe {
+        if overflow::is_mapped(block) { overflow::unmap(block, layout.size()) } else { System.dealloc(block, layout) }
+    }
+}
+
+/// # Safety
+/// The conditions are those of [`GlobalAlloc::realloc`].
+#[cold]
+unsafe fn realloc_large(block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+    // SAFETY: The caller guarantees that the new layout is valid. The old block is freed only after it was copied to a separate one.
+    unsafe {
+        let new_layout = Layout::from_size_align_unchecked(new_size, layout.align());
+        let new = if overflow::is_mapped(block) {
+            alloc_large(new_layout, System::alloc)
+        } else if let Some(mapped) = overflow::map(new_layout, layout.size()) {
+            mapped.as_ptr()
+        } else {
+            return System.realloc(block, layout, new_size);
+        };
+        if !new.is_null() {
+            ptr::copy_nonoverlapping(block, new, layout.size().min(new_size));
+            dealloc_large(block, layout);
+        }
+        new
     }
 }
 

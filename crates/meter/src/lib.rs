@@ -2,7 +2,7 @@
 //!
 //! [`CountingAllocator`] counts the bytes that each thread allocates and frees. While a thread [works for](Account::run) a request, these
 //! bytes go to the request's [`Account`]. An allocation cannot fail, so code whose memory grows with its input calls [`poll`] as it goes,
-//! and gives up if that fails.
+//! and gives up if that fails. A large block for which there is no room all the same can [go to a file](set_overflow).
 //!
 //! Invariants:
 //! - A request is refused only at a check, and only if it has grown since its last one. Once refused, it fails every check.
@@ -13,6 +13,7 @@ mod account;
 mod allocator;
 mod budget;
 mod current;
+mod overflow;
 
 pub use account::Account;
 pub use allocator::{CountingAllocator, is_due};
@@ -21,6 +22,7 @@ pub use current::{
     adopt, carried, check, check_room_for, check_room_for_copy, current, disown, expect, keep_room_for_copies,
     measured_bytes, poll, uncharged,
 };
+pub use overflow::{Growth, set_overflow};
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,6 @@
 //! These tests run with the counting allocator, and with budgets whose use of memory is made up.
 
+use std::cell::Cell;
 use std::hint::black_box;
 use std::sync::Arc;
 
@@ -176,4 +177,40 @@ fn memory_that_was_freed_before_any_poll_is_garbage_too() {
     started(&budget).run(|| drop(block(60)));
     budget.record(80 * MIB);
     assert_eq!(started(&budget).reserve(60 * MIB), Ok(()));
+}
+
+#[test]
+fn a_block_keeps_its_contents_on_its_way_into_files_and_back() {
+    thread_local!(static LACKS_ROOM: Cell<bool> = const { Cell::new(false) });
+    set_overflow(|growth| {
+        // The policy may itself allocate large blocks.
+        drop(block(1));
+        let file = LACKS_ROOM.get().then(tempfile::tempfile)?.ok()?;
+        file.set_len(growth.block_bytes).ok().map(|()| file)
+    });
+    let mapped_count = || std::fs::read_to_string("/proc/self/maps").unwrap().matches("rw-s").count();
+    let (mut numbers, before) = (Vec::from_iter(0..1_000_u32), mapped_count());
+    // The block grows and shrinks across the smallest size of a file, in memory and in files.
+    for (count, lacks_room, is_in_file) in [
+        (2_000, true, false),
+        (100_000, true, true),
+        (300_000, true, true),
+        (200_000, true, true),
+        (400_000, false, false),
+        (300_000, true, false),
+        (500_000, true, true),
+        (1_000, true, false),
+    ] {
+        LACKS_ROOM.set(lacks_room);
+        numbers.truncate(count as usize);
+        numbers.shrink_to_fit();
+        numbers.reserve_exact(count as usize - numbers.len());
+        numbers.extend(numbers.len() as u32..count);
+        assert!(numbers.iter().copied().eq(0..count));
+        assert_eq!(mapped_count() - before, usize::from(is_in_file), "{count}");
+    }
+    let zeros = black_box(vec![0_u8; 1 << 20]);
+    assert_eq!((zeros.iter().max(), mapped_count() - before), (Some(&0), 1));
+    drop(zeros);
+    assert_eq!(mapped_count(), before);
 }

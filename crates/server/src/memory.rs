@@ -2,12 +2,14 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use metrics::gauge;
 use parking_lot::Mutex;
-use quiver_core::index::{Part, Spill};
+use quiver_core::index::{IndexFiles, Part, Spill};
 use quiver_core::memory::{self, Memory, Resident, kib_line, read_if_present};
 use quiver_runtime::task;
 
@@ -40,13 +42,36 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
     if !storage.quotas.spill_to_disk {
         return Arc::new(memory);
     }
-    Arc::new_cyclic(|own: &Weak<Memory>| {
+    let memory = Arc::new_cyclic(|own: &Weak<Memory>| {
         let own = own.clone();
         let room = room_below(move || own.upgrade().map_or(u64::MAX, |own| own.index_bytes_max()));
         // Twice, so that the database has some left before writes are refused.
         let spill = Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20));
         memory.with_spill(spill.with_cache_budget(storage.vector_cache_mb.saturating_mul(1 << 20)))
-    })
+    });
+    let (own, folder) = (Arc::downgrade(&memory), storage.storage_path.clone());
+    let fits = room_for_blocks(used_bytes);
+    quiver_meter::set_overflow(move |growth| {
+        let memory = own.upgrade().filter(|memory| !fits(growth.added_bytes, memory.replica_bytes_max()))?;
+        IndexFiles { folder: folder.clone(), spill: memory.spill().cloned() }.allocate(growth.block_bytes).ok()
+    });
+    memory
+}
+
+/// Returns a function that tells whether a block may add `bytes` to a process that should stay below `bytes_max`.
+fn room_for_blocks(used: impl Fn() -> Option<u64>) -> impl Fn(u64, u64) -> bool {
+    /// A block needs room for itself and for the copies that RocksDB makes of it, which cannot go to files.
+    const COPIES: u64 = 4;
+    /// The memory is measured again once blocks have asked for this fraction of it.
+    const MEASURED_PER_MAX: u64 = 256;
+    let (used_bytes, unmeasured_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
+    move |bytes, bytes_max| {
+        if unmeasured_bytes.fetch_add(bytes, Relaxed).saturating_add(bytes) >= bytes_max / MEASURED_PER_MAX {
+            unmeasured_bytes.store(0, Relaxed);
+            used_bytes.store(used().unwrap_or(0), Relaxed);
+        }
+        bytes <= bytes_max.saturating_sub(used_bytes.load(Relaxed)) / COPIES
+    }
 }
 
 /// The least of the limits of the process's control groups and the memory of the machine, in bytes. `None`: unknown, or not known now.
@@ -216,6 +241,17 @@ mod tests {
         check("9:cpu,memory:/a\n1:name=systemd:/b\n0::/c\n", &first, Some(500));
         check("9:cpu:/a\n", &first, None);
         check("4:memory:/docker/0123\n", &first, Some(500));
+    }
+
+    #[test]
+    fn a_block_fits_if_it_leaves_room_for_three_copies() {
+        const MIB: u64 = 1 << 20;
+        let used = AtomicU64::new(112 * MIB);
+        let fits = room_for_blocks(|| Some(used.load(Relaxed)));
+        assert!(fits(100 * MIB, 512 * MIB) && !fits(101 * MIB, 512 * MIB));
+        // Smaller blocks notice the growth once they add up to 2 MiB.
+        used.store(510 * MIB, Relaxed);
+        assert_eq!([(); 3].map(|()| fits(MIB, 512 * MIB)), [true, false, false]);
     }
 
     #[tokio::test]

@@ -17,7 +17,6 @@
 //! - All attempts share the bytes of a command. Only a resharding makes it necessary to encode it again.
 
 mod admit;
-mod index_memory;
 mod retry;
 mod runs;
 
@@ -40,7 +39,6 @@ use quiver_runtime::task;
 use quiver_runtime::timing::back_pressure_pause;
 use quiver_shard::{Guard, Outcome, Refused, encode_dropped, has_text_ids};
 
-use self::index_memory::reserve_for_indexes;
 use self::retry::may_pass;
 use self::runs::Operation;
 use crate::checks::WritePlan;
@@ -155,7 +153,6 @@ impl Engine {
             quiver_meter::poll().map_err(from_write)?;
             let targets = route.written_by(scope.selector(place))?;
             let guard = self.guard(&targets, &op, scope.precondition(place)).await?;
-            reserve_for_indexes(&route.collection.config, &op).map_err(from_write)?;
             let is_large = op.vectors_mut().map(|vectors| vectors_bytes(vectors)).sum::<usize>() > LARGE_BYTES;
             let plan = move || plan_write(targets, op, guard.as_ref());
             let targets = match is_large {

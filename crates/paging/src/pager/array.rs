@@ -40,6 +40,12 @@ impl Placement {
         self.0.as_ref().is_some_and(|of| of.is_on_disk)
     }
 
+    /// Returns false if the memory has no room for this many more bytes.
+    fn try_take(&self, bytes: usize) -> bool {
+        let spill = self.0.as_deref().filter(|of| !of.is_on_disk).and_then(|of| of.files.spill.as_ref());
+        spill.is_none_or(|spill| spill.try_take(bytes))
+    }
+
     /// For an arena with one writer.
     pub(crate) fn segments(&self) -> Segments {
         let of = self.0.as_deref();
@@ -162,7 +168,11 @@ impl<T: Cell + Pod> Array<T> {
 
     /// Adds so many adjacent rows after those in use, and returns the first.
     pub(super) fn add_rows(&mut self, count: usize) -> u32 {
-        let end = self.end;
+        let (end, bytes) = (self.end, count * self.width * size_of::<T>());
+        // No row can be spilled while these are being written.
+        if bytes > IN_MEMORY_BYTES && !self.placement.try_take(bytes) {
+            self.arena().segments().keep_on_disk();
+        }
         let first = self.arena().room_from(end, count);
         self.grow(first + count);
         first as u32
@@ -201,6 +211,7 @@ impl<T: Cell + Pod> Array<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pager::Spill;
     use crate::pager::checksums::tests::meets_damage;
 
     #[test]
@@ -216,6 +227,21 @@ mod tests {
         (1_024..ROWS).step_by(64).for_each(|row| array.set(row, 2));
         assert!(array.usage().file_bytes > 7 << 20 && array.usage().memory_bytes < 1 << 20, "{:?}", array.usage());
         assert!((0..ROWS).step_by(64).all(|row| array.get(row) == Some(if row < 1_000 { 1 } else { 2 })));
+    }
+
+    #[test]
+    fn many_rows_that_do_not_fit_into_memory_are_written_to_a_file() {
+        const ROWS: usize = 1 << 20;
+        let folder = tempfile::tempdir().unwrap();
+        for (room, is_in_file) in [(100 << 20, false), (4 << 20, true)] {
+            let spill = Some(Arc::new(Spill::new(Box::new(move || room), 0)));
+            let files = IndexFiles { folder: folder.path().to_owned(), spill };
+            let mut array = Array::<u64>::new(1, &Placement::of_field(&files, false));
+            let first = array.add_rows(ROWS);
+            array.edit(first, ROWS, |items| items.fill(7));
+            assert_eq!(array.usage().memory_bytes < 1 << 20, is_in_file, "{:?}", array.usage());
+            assert_eq!(array.items(first, ROWS).iter().sum::<u64>(), 7 * ROWS as u64);
+        }
     }
 
     #[test]

@@ -22,6 +22,10 @@ impl RowFile {
         &self.file
     }
 
+    pub(super) fn into_file(self) -> File {
+        self.file
+    }
+
     /// Allocates so many bytes. Fails if less than `reserve_bytes` of the device would be left.
     pub(super) fn allocate(&self, len: u64, reserve_bytes: u64) -> io::Result<()> {
         if reserve_bytes > 0 && self.free_bytes()? < reserve_bytes.saturating_add(len) {

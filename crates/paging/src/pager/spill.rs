@@ -8,6 +8,8 @@
 
 use std::cmp::Reverse;
 use std::fmt;
+use std::fs::File;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -60,8 +62,18 @@ pub struct IndexFiles {
 impl IndexFiles {
     /// Whether their device has so many bytes free, beside the reserve.
     pub fn has_room_for(&self, bytes: u64) -> bool {
-        let needed = bytes.saturating_add(self.spill.as_ref().map_or(0, |spill| spill.disk_reserve_bytes));
+        let needed = bytes.saturating_add(self.reserve_bytes());
         RowFile::create(&self.folder).and_then(|file| file.free_bytes()).is_ok_and(|free| free >= needed)
+    }
+
+    /// Returns a file of this size whose disk space is allocated. It fails if that would take from the reserve.
+    pub fn allocate(&self, bytes: u64) -> io::Result<File> {
+        let file = RowFile::create(&self.folder)?;
+        file.allocate(bytes, self.reserve_bytes()).map(|()| file.into_file())
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        self.spill.as_ref().map_or(0, |spill| spill.disk_reserve_bytes)
     }
 }
 
@@ -181,6 +193,16 @@ impl Spill {
     pub fn take(&self, bytes: usize) {
         if self.credit_bytes.fetch_sub(bytes as i64, Ordering::Relaxed) < bytes as i64 {
             self.make_room();
+        }
+    }
+
+    /// Like [`Spill::take`], for bytes that are written at once. It returns false, and takes nothing, if they do not fit.
+    pub(super) fn try_take(&self, bytes: usize) -> bool {
+        let take = |credit: i64| (credit >= bytes as i64).then(|| credit - bytes as i64);
+        let attempt = || self.credit_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        attempt() || {
+            self.make_room();
+            attempt()
         }
     }
 }

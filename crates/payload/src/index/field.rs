@@ -148,7 +148,7 @@ impl FieldIndex {
         }
         let float_keys = |all: Vec<f64>| all.into_iter().map(ordered::key_of_float).collect();
         match (&mut self.kind, values.values) {
-            (Kind::Keyword(lookup), Values::Keywords(all)) => lookup.put(slot, all.iter().map(|text| &**text)),
+            (Kind::Keyword(lookup), Values::Keywords(all)) => lookup.put(slot, all.iter()),
             (Kind::Integer { lookup, ordered }, Values::Integers(all)) => {
                 if let Some(ordered) = ordered {
                     ordered.put(slot, all.iter().copied().map(ordered::key_of_integer).collect());

@@ -1,7 +1,6 @@
 //! What a field index stores of one payload: the values of its kind that its path selects.
 
 use std::collections::{BTreeSet, HashSet};
-use std::sync::Arc;
 
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::{FieldIndexKind, TextParams};
@@ -12,7 +11,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
-use super::tokens::Texts;
+use super::tokens::{Texts, Tokens};
 use quiver_text::Tokenizer;
 
 /// The definition of a field index. Separate from the index, so that payloads are read without locking it.
@@ -39,7 +38,7 @@ pub struct FieldValues {
 /// Elements of the index's kind, in the payload's order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Values {
-    Keywords(Vec<Arc<str>>),
+    Keywords(Tokens),
     Integers(Vec<i64>),
     Floats(Vec<f64>),
     Bools(Vec<bool>),
@@ -161,7 +160,7 @@ impl FieldValues {
     /// Nothing is selected.
     pub(super) fn none(kind: &FieldIndexKind) -> FieldValues {
         let values = match kind {
-            FieldIndexKind::Keyword(_) => Values::Keywords(Vec::new()),
+            FieldIndexKind::Keyword(_) => Values::Keywords(Tokens::default()),
             FieldIndexKind::Integer(_) => Values::Integers(Vec::new()),
             FieldIndexKind::Float => Values::Floats(Vec::new()),
             FieldIndexKind::Geo => Values::GeoPoints(Vec::new()),
@@ -179,7 +178,7 @@ impl FieldValues {
             return;
         }
         let is_of_kind = match &mut self.values {
-            Values::Keywords(all) => taken(all, element.as_str().map(Arc::from)),
+            Values::Keywords(all) => element.as_str().map(|keyword| all.push(keyword)).is_some(),
             Values::Integers(all) => taken(all, element.as_i64()),
             Values::Floats(all) => taken(all, element.as_f64()),
             Values::Bools(all) => taken(all, element.as_bool()),
@@ -200,11 +199,16 @@ impl FieldValues {
     /// Without the order and repetitions of values, where they do not matter to an index.
     pub(super) fn normal(mut self, keeps_order_of_tokens: bool) -> FieldValues {
         fn set<T, K: Ord>(all: &mut Vec<T>, key: impl Fn(&T) -> K) {
-            all.sort_by_key(&key);
+            all.sort_unstable_by_key(&key);
             all.dedup_by_key(|value| key(value));
         }
+        fn sorted<'a>(tokens: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'a str> {
+            let mut all: Vec<&str> = tokens.collect();
+            set(&mut all, |token| *token);
+            all.into_iter()
+        }
         match &mut self.values {
-            Values::Keywords(all) => set(all, Arc::clone),
+            Values::Keywords(all) => *all = sorted(all.iter()).collect(),
             Values::Integers(all) => set(all, |value| *value),
             // 0 and -0 are one value.
             Values::Floats(all) => set(all, |value| (value + 0.0).to_bits()),
@@ -214,7 +218,7 @@ impl FieldValues {
             Values::GeoPoints(all) => set(all, |point| (point.lon.to_bits(), point.lat.to_bits())),
             Values::Texts(texts) if !keeps_order_of_tokens => {
                 let mut distinct = Texts::default();
-                texts.for_each(|tokens| distinct.push(|add| BTreeSet::from_iter(tokens).into_iter().for_each(add)));
+                texts.for_each(|tokens| distinct.push(|add| sorted(tokens).for_each(add)));
                 *texts = distinct;
             }
             Values::Texts(_) => {}

@@ -1,10 +1,10 @@
-//! The tokens of a point's texts, between the tokenizer and the index.
+//! The keywords of a point, or the tokens of its texts, on their way to the index. They share one buffer, because there may be millions.
 
 const LONG_STEP: u8 = u8::MAX;
 
 /// Tokens in their order. A token that extends the one before it shares its bytes, so all prefixes of a word take one byte each.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Tokens {
+pub(super) struct Tokens {
     text: String,
     /// Twice the number of bytes that each token adds to `text`, plus one if it extends the token before it. That is
     /// [`LONG_STEP`] if it is too large, and then stands in `long_steps`.
@@ -15,7 +15,7 @@ struct Tokens {
 }
 
 impl Tokens {
-    fn push(&mut self, token: &str) {
+    pub(super) fn push(&mut self, token: &str) {
         let added = token.strip_prefix(&self.text[self.last_start..]);
         if added.is_none() {
             self.last_start = self.text.len();
@@ -27,11 +27,11 @@ impl Tokens {
         self.text.push_str(added);
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.steps.len()
     }
 
-    fn iter(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &str> {
         let mut long_steps = self.long_steps.iter();
         self.steps.iter().scan(0..0, move |range, step| {
             let step = if *step == LONG_STEP { *long_steps.next()? } else { u32::from(*step) };
@@ -41,7 +41,15 @@ impl Tokens {
     }
 }
 
-/// The tokens of each text of a point. They share one list, because a point may have millions of short texts.
+impl<T: AsRef<str>> FromIterator<T> for Tokens {
+    fn from_iter<I: IntoIterator<Item = T>>(all: I) -> Tokens {
+        let mut tokens = Tokens::default();
+        all.into_iter().for_each(|token| tokens.push(token.as_ref()));
+        tokens
+    }
+}
+
+/// The tokens of each text of a point.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Texts {
     tokens: Tokens,
