@@ -8,6 +8,7 @@ import random
 import re
 import socket
 import subprocess
+import threading
 
 import grpc
 import h2.connection
@@ -607,10 +608,48 @@ def test_a_wake_of_many_shards_with_many_indexes(site, tmp_path):
     assert peak_mib(node) < LIMIT_MIB
 
 
-def test_a_text_that_its_indexes_would_copy_too_often(node):
-    for steps in itertools.product(["[]", "[0]"], repeat=5):
-        call(node, "PUT", "/collections/c/index", {"field_name": "d" + "".join(steps), "field_schema": "keyword"})
-    refuses(node, f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"d": [[[[["x" * 15_000_000]]]]]}})
+@contextlib.contextmanager
+def anonymous_memory_within_limit(node):
+    """Samples the memory that the kernel cannot evict. The peak that the kernel records includes mapped files."""
+    is_done = threading.Event()
+
+    def sample():
+        return max(status_mib(node, "RssAnon") for _ in iter(lambda: is_done.wait(0.005), True))
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        peak = pool.submit(sample)
+        try:
+            yield
+        finally:
+            is_done.set()
+    assert peak.result() < LIMIT_MIB
+
+
+def test_a_text_whose_copies_in_its_indexes_exceed_the_memory(site):
+    start(node := limited(site.node()))
+    node.create("c")
+    node.write("c", [0])
+    keys = ["d" + "".join(steps) for steps in itertools.product(["[]", "[0]"], repeat=5)]
+    for key in keys:
+        call(node, "PUT", "/collections/c/index?wait=true", {"field_name": key, "field_schema": "keyword"})
+    with anonymous_memory_within_limit(node):
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"d": [[[[["x" * 15_000_000]]]]]}})
+    assert [count(node, {"key": key, "match": {"prefix": "xx"}}) for key in (keys[0], keys[-1])] == [1, 1]
+
+
+@pytest.mark.long
+def test_an_index_that_is_created_for_a_very_long_text(site):
+    start(node := limited(site.node()))
+    node.create("c")
+    node.write("c", [0], payload={"texts": [{}, {}]})
+    for number in range(2):
+        change = {"points": [0], "key": f"texts[{number}]", "payload": {"text": "abcdefghijklmnopqrstuvwxyz " * 750_000}}
+        eventually(lambda change=change: call(node, "POST", f"{POINTS}/payload?wait=true", change))
+    schema = {"type": "text", "tokenizer": "prefix", "phrase_matching": True}
+    with anonymous_memory_within_limit(node):
+        call(node, "PUT", "/collections/c/index", {"field_name": "texts[].text", "field_schema": schema})
+        eventually(lambda: call(node, "GET", "/collections/c")["payload_schema"]["texts[].text"]["points"])
+    assert count(node, {"key": "texts[].text", "match": {"text": "abc"}}) == 1
 
 
 def test_a_copy_of_a_point_that_is_too_large_for_the_node_is_aborted(site):
