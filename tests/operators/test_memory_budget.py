@@ -9,6 +9,7 @@ import re
 import socket
 import subprocess
 import threading
+import urllib.request
 
 import grpc
 import h2.connection
@@ -635,6 +636,24 @@ def test_a_text_whose_copies_in_its_indexes_exceed_the_memory(site):
     with anonymous_memory_within_limit(node):
         call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"d": [[[[["x" * 15_000_000]]]]]}})
     assert [count(node, {"key": key, "match": {"prefix": "xx"}}) for key in (keys[0], keys[-1])] == [1, 1]
+
+
+@pytest.mark.long
+def test_many_snapshots_of_large_points_at_once(site):
+    start(node := limited(site.node()))
+    node.create("c")
+    for number in range(5):
+        node.write("c", [number], payload={"text": random.randbytes(15_000_000).hex()})
+
+    def download():
+        with urllib.request.urlopen(f"{node.url}/collections/c/shards/0/snapshot") as response:
+            return len(response.read())
+
+    def create():
+        return call(node, "POST", "/collections/c/snapshots?wait=true")["size"]
+
+    with anonymous_memory_within_limit(node), concurrent.futures.ThreadPoolExecutor(8) as pool:
+        assert min(pool.map(lambda make: make(), [download, create] * 4)) > 75_000_000
 
 
 @pytest.mark.long

@@ -188,9 +188,9 @@ impl Memory {
     }
 
     /// Waits until a shard may apply a change that can take hundreds of megabytes. One shard at a time may do so for each gibibyte of the
-    /// limit, in the order in which they have asked. Four times as many may scan or export payloads, which needs less.
+    /// limit, in the order in which they have asked. Four times as many may scan payloads, which needs less.
     pub fn wait_for_turn(&self, usage: MemoryUse) -> ApplyTurn {
-        let per_gibibyte = if matches!(usage, MemoryUse::Scans | MemoryUse::Exports) { 4 } else { 1 };
+        let per_gibibyte = if usage == MemoryUse::Scans { 4 } else { 1 };
         self.queues[usage as usize][0].wait_for(1, (self.limit_bytes() / ((1 << 30) / per_gibibyte)).max(1))
     }
 
@@ -286,7 +286,7 @@ pub enum MemoryUse {
     Payloads,
     /// It tests stored payloads against a filter.
     Scans,
-    /// It writes a part of its stored points to a file.
+    /// It reads a part of its stored points for an image or a snapshot.
     Exports,
 }
 

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use metrics::gauge;
 use parking_lot::Mutex;
-use quiver_core::index::{IndexFiles, Part, Spill};
+use quiver_core::index::{Part, Spill};
 use quiver_core::memory::{self, Memory, Resident, kib_line, read_if_present};
+use quiver_paging::pager::allocate_file;
 use quiver_runtime::task;
 
 use super::config::Storage;
@@ -49,11 +50,11 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
         let spill = Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20));
         memory.with_spill(spill.with_cache_budget(storage.vector_cache_mb.saturating_mul(1 << 20)))
     });
-    let (own, folder) = (Arc::downgrade(&memory), storage.storage_path.clone());
-    let fits = room_for_blocks(used_bytes);
-    quiver_meter::set_overflow(move |growth| {
-        let memory = own.upgrade().filter(|memory| !fits(growth.added_bytes, memory.replica_bytes_max()))?;
-        IndexFiles { folder: folder.clone(), spill: memory.spill().cloned() }.allocate(growth.block_bytes).ok()
+    let (own, directory, fits) = (Arc::downgrade(&memory), storage.storage_path.clone(), room_for_blocks(used_bytes));
+    quiver_meter::set_overflow(move |growth| match fits(growth.added_bytes, own.upgrade()?.replica_bytes_max()) {
+        true => None,
+        // The reserve of the disk may be used, because a node survives a full disk.
+        false => allocate_file(&directory, growth.block_bytes).ok(),
     });
     memory
 }

@@ -21,5 +21,6 @@ pub use checksums::DamagedFile;
 #[cfg(test)]
 pub(crate) use checksums::tests::meets_damage;
 pub use ragged::{Fill, Ragged};
+pub use row_file::allocate_file;
 pub use segments::{Segments, Usage};
 pub use spill::{IndexFiles, Part, Spill};

@@ -6,6 +6,12 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+/// Returns an unnamed file of this size in a directory. It may take the last free space of the disk.
+pub fn allocate_file(directory: &Path, bytes: u64) -> io::Result<File> {
+    let unnamed = RowFile::create(directory)?;
+    unnamed.allocate(bytes, 0).map(|()| unnamed.file)
+}
+
 #[derive(Debug)]
 pub(super) struct RowFile {
     file: File,
@@ -20,10 +26,6 @@ impl RowFile {
 
     pub(super) fn file(&self) -> &File {
         &self.file
-    }
-
-    pub(super) fn into_file(self) -> File {
-        self.file
     }
 
     /// Allocates so many bytes. Fails if less than `reserve_bytes` of the device would be left.

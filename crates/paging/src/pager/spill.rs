@@ -8,8 +8,6 @@
 
 use std::cmp::Reverse;
 use std::fmt;
-use std::fs::File;
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -62,18 +60,8 @@ pub struct IndexFiles {
 impl IndexFiles {
     /// Whether their device has so many bytes free, beside the reserve.
     pub fn has_room_for(&self, bytes: u64) -> bool {
-        let needed = bytes.saturating_add(self.reserve_bytes());
+        let needed = bytes.saturating_add(self.spill.as_ref().map_or(0, |spill| spill.disk_reserve_bytes));
         RowFile::create(&self.folder).and_then(|file| file.free_bytes()).is_ok_and(|free| free >= needed)
-    }
-
-    /// Returns a file of this size whose disk space is allocated. It fails if that would take from the reserve.
-    pub fn allocate(&self, bytes: u64) -> io::Result<File> {
-        let file = RowFile::create(&self.folder)?;
-        file.allocate(bytes, self.reserve_bytes()).map(|()| file.into_file())
-    }
-
-    fn reserve_bytes(&self) -> u64 {
-        self.spill.as_ref().map_or(0, |spill| spill.disk_reserve_bytes)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quiver_core::index::Stop;
+use quiver_core::memory::MemoryUse;
 use quiver_model::{NamedVectors, Point, PointId, PointVersion, VectorName};
 use quiver_storage::{Position, ReadView, StorageError};
 
@@ -43,36 +44,54 @@ impl PointsView<'_> {
         show: &mut dyn FnMut(Point) -> Result<(), E>,
     ) -> Result<(), E> {
         let payloads = self.view.iter_payloads(span.0.clone());
-        self.join(span, payloads, stop, |id, vectors, payload| {
-            show(Point { id, vectors, payload: payload.unwrap_or_default() })
-        })
+        let show = |id, vectors, payload: Option<_>| {
+            show(Point { id, vectors, payload: payload.unwrap_or_default() }).map(|()| true)
+        };
+        self.join(span, payloads, stop, show).map(drop)
     }
 
     /// Like [`PointsView::read`], without parsing the payloads.
+    ///
+    /// RocksDB keeps a copy of the value at an iterator, and `show` may wait for a client. The points are therefore read in parts, for which
+    /// the readers of a node take turns, and no iterator is open while they are shown.
     pub fn read_stored<E: From<ReadError>>(
         &self,
-        span: Span,
+        (mut from, until): Span,
         stop: &Stop,
         show: &mut dyn FnMut(StoredPoint) -> Result<(), E>,
     ) -> Result<(), E> {
-        let payloads = self.view.iter_payloads_as_json(span.0.clone());
-        self.join(span, payloads, stop, |id, vectors, payload| {
-            let point = StoredPoint::new(id, vectors, payload.as_ref());
-            drop(payload);
-            show(point)
-        })
+        const PART_BYTES: usize = 1 << 20;
+        /// A point takes about this much memory in addition to its data.
+        const POINT_BYTES: usize = 512;
+        let memory = self.state.settings.load().memory.clone();
+        loop {
+            let turn = memory.as_ref().map(|memory| memory.wait_for_turn(MemoryUse::Exports));
+            let (mut part, mut bytes) = (Vec::new(), 0);
+            let payloads = self.view.iter_payloads_as_json(from.clone());
+            from = self.join::<_, E>((from, until.clone()), payloads, stop, |id, vectors, payload| {
+                bytes += POINT_BYTES + part.push_mut(StoredPoint::new(id, vectors, payload.as_ref())).bytes();
+                Ok(bytes < PART_BYTES)
+            })?;
+            drop(turn);
+            part.into_iter().try_for_each(&mut *show)?;
+            if from.is_none() {
+                return Ok(());
+            }
+        }
     }
 
+    /// Passes points to `show` for as long as it returns true. It returns the ID of the next point, if the span has one.
     fn join<P, E: From<ReadError>>(
         &self,
         (from, until): Span,
         payloads: impl Iterator<Item = Result<(PointId, P), StorageError>>,
         stop: &Stop,
-        mut show: impl FnMut(PointId, NamedVectors, Option<P>) -> Result<(), E>,
-    ) -> Result<(), E> {
+        mut show: impl FnMut(PointId, NamedVectors, Option<P>) -> Result<bool, E>,
+    ) -> Result<Option<PointId>, E> {
         let failed = |error| E::from(ReadError::Storage(error));
         let mut payloads = payloads.peekable();
         let mut vectors = self.view.iter_vectors(from.clone()).peekable();
+        let mut wants_more = true;
         for head in self.view.iter_heads(from) {
             stop.poll().map_err(ReadError::from)?;
             if self.state.displaced.is_raised() {
@@ -82,12 +101,16 @@ impl PointsView<'_> {
             if until.as_ref().is_some_and(|until| id >= *until) {
                 break;
             }
+            if !wants_more {
+                return Ok(Some(id));
+            }
             let (mut own_vectors, mut own_payload) = (NamedVectors::new(), None);
             // All three iterators are in id order. Errors are returned when they are reached.
             while let Some(next) = payloads.next_if(|next| !matches!(next, Ok((of, _)) if *of > id)) {
                 let (of, payload) = next.map_err(failed)?;
                 if of == id {
                     own_payload = Some(payload);
+                    break;
                 }
             }
             while let Some(next) = vectors.next_if(|next| !matches!(next, Ok((of, _, _)) if *of > id)) {
@@ -97,9 +120,9 @@ impl PointsView<'_> {
                     own_vectors.insert(name, vector);
                 }
             }
-            show(id, own_vectors, own_payload)?;
+            wants_more = show(id, own_vectors, own_payload)?;
         }
-        Ok(())
+        Ok(None)
     }
 }
 

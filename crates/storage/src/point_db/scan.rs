@@ -15,6 +15,7 @@ pub(super) struct Scan<'a, T, F> {
     rocks: &'a Rocks,
     family: &'static str,
     decode: F,
+    has_begun: bool,
     is_done: bool,
     of: PhantomData<fn() -> T>,
 }
@@ -22,7 +23,7 @@ pub(super) struct Scan<'a, T, F> {
 impl<'a, T, F: Fn(&[u8], &[u8]) -> Result<T, DecodeError>> Scan<'a, T, F> {
     /// Decodes what `raw` has from its position on, in a column family of `rocks`.
     pub(super) fn new(raw: DBRawIterator<'a>, rocks: &'a Rocks, family: &'static str, decode: F) -> Scan<'a, T, F> {
-        Scan { raw, rocks, family, decode, is_done: false, of: PhantomData }
+        Scan { raw, rocks, family, decode, has_begun: false, is_done: false, of: PhantomData }
     }
 }
 
@@ -33,13 +34,16 @@ impl<T, F: Fn(&[u8], &[u8]) -> Result<T, DecodeError>> Iterator for Scan<'_, T, 
         if self.is_done {
             return None;
         }
+        // A step reads the next value, which may be very large, so it is not taken in advance.
+        if std::mem::replace(&mut self.has_begun, true) {
+            self.raw.next();
+        }
         let Some((key, stored)) = self.raw.item() else {
             self.is_done = true;
             return self.raw.status().err().map(|error| Err(self.rocks.error(&error)));
         };
         let item = (self.decode)(key, stored).map_err(|invalid| self.rocks.decode_error(self.family, key, invalid));
         self.is_done = item.is_err();
-        self.raw.next();
         Some(item)
     }
 }
