@@ -44,10 +44,11 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
         return Arc::new(memory);
     }
     let memory = Arc::new_cyclic(|own: &Weak<Memory>| {
-        let own = own.clone();
+        let (own, watched) = (own.clone(), own.clone());
         let room = room_below(move || own.upgrade().map_or(u64::MAX, |own| own.index_bytes_max()));
         // Twice, so that the database has some left before writes are refused.
-        let spill = Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20));
+        let spill = Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20))
+            .with_exhaustion(Box::new(move || watched.upgrade().is_some_and(|memory| is_exhausted(&memory))));
         memory.with_spill(spill.with_cache_budget(storage.vector_cache_mb.saturating_mul(1 << 20)))
     });
     let (own, directory, fits) = (Arc::downgrade(&memory), storage.storage_path.clone(), room_for_blocks(used_bytes));
@@ -57,6 +58,20 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
         false => allocate_file(&directory, growth.block_bytes).ok(),
     });
     memory
+}
+
+/// Returns whether the process is close to its limit, even without what requests hold and what the allocator keeps for later.
+fn is_exhausted(memory: &Memory) -> bool {
+    let is_close = || {
+        let resident = Resident::now().filter(|resident| !resident.is_total);
+        resident.is_some_and(|resident| {
+            resident.anonymous_bytes > memory.replica_bytes_max().saturating_add(memory.budget().held_bytes())
+        })
+    };
+    is_close() && {
+        memory::trim();
+        is_close()
+    }
 }
 
 /// Returns a function that tells whether a block may add `bytes` to a process that should stay below `bytes_max`.

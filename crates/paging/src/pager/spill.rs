@@ -68,6 +68,9 @@ impl IndexFiles {
 /// What all indexes of a node share.
 pub struct Spill {
     room: Box<dyn Fn() -> i64 + Send + Sync>,
+    is_exhausted: Box<dyn Fn() -> bool + Send + Sync>,
+    /// What indexes have announced since the memory was last found not to be exhausted.
+    unchecked_bytes: AtomicU64,
     disk_reserve_bytes: u64,
     /// At least so many bytes can be taken before the room has to be measured again.
     credit_bytes: AtomicI64,
@@ -88,6 +91,8 @@ impl Spill {
     pub fn new(room: Box<dyn Fn() -> i64 + Send + Sync>, disk_reserve_bytes: u64) -> Spill {
         Spill {
             room,
+            is_exhausted: Box::new(|| false),
+            unchecked_bytes: AtomicU64::new(0),
             disk_reserve_bytes,
             credit_bytes: AtomicI64::new(0),
             spare_bytes: AtomicI64::new(i64::MAX),
@@ -101,6 +106,28 @@ impl Spill {
     /// Limits the memory of all budgeted caches together. With 0, nothing is cached.
     pub fn with_cache_budget(self, bytes: u64) -> Spill {
         Spill { caches: Caches::new(bytes), ..self }
+    }
+
+    /// Sets the function that measures whether the process is about to be killed for its memory.
+    pub fn with_exhaustion(self, is_exhausted: Box<dyn Fn() -> bool + Send + Sync>) -> Spill {
+        Spill { is_exhausted, ..self }
+    }
+
+    /// Returns whether an index must not grow by about `bytes`, because the memory is exhausted by what cannot be moved to files.
+    pub fn forbids_growth(&self, bytes: usize) -> bool {
+        /// Writing this much takes far longer than a measurement.
+        const CHECK_INTERVAL_BYTES: u64 = 2 << 20;
+        if self.unchecked_bytes.fetch_add(bytes as u64, Ordering::Relaxed) + (bytes as u64) < CHECK_INTERVAL_BYTES {
+            return false;
+        }
+        let is_exhausted = (self.is_exhausted)() && {
+            self.make_room();
+            (self.is_exhausted)()
+        };
+        if !is_exhausted {
+            self.unchecked_bytes.store(0, Ordering::Relaxed);
+        }
+        is_exhausted
     }
 
     /// Returns whether anything may be cached.

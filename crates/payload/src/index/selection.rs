@@ -145,7 +145,8 @@ impl FieldSpec {
                 count += 1;
                 if count == next_cleanup {
                     selected = std::mem::replace(&mut selected, FieldValues::none(&self.kind)).normal(true);
-                    next_cleanup += selected.entry_count().max(CLEANED_MIN);
+                    // A cleanup copies all texts, so it is repeated only after a number of elements that makes up for that.
+                    next_cleanup += (selected.entry_count() + selected.text_bytes() / 16).max(CLEANED_MIN);
                 }
                 false
             })
@@ -237,6 +238,15 @@ impl FieldValues {
             Values::Uuids(all) => all.len(),
             Values::GeoPoints(all) => all.len(),
             Values::Texts(all) => all.entry_count(),
+        }
+    }
+
+    /// Returns the size of its keywords or tokens.
+    pub fn text_bytes(&self) -> usize {
+        match &self.values {
+            Values::Keywords(all) => all.text_bytes(),
+            Values::Texts(all) => all.text_bytes(),
+            _ => 0,
         }
     }
 

@@ -31,6 +31,10 @@ impl Tokens {
         self.steps.len()
     }
 
+    pub(super) fn text_bytes(&self) -> usize {
+        self.text.len()
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &str> {
         let mut long_steps = self.long_steps.iter();
         self.steps.iter().scan(0..0, move |range, step| {
@@ -67,6 +71,10 @@ impl Texts {
 
     pub(super) fn text_count(&self) -> usize {
         self.lengths.len()
+    }
+
+    pub(super) fn text_bytes(&self) -> usize {
+        self.tokens.text_bytes()
     }
 
     /// Returns the number of tokens, in which a text without any counts as one.

@@ -153,12 +153,12 @@ impl Applier {
                     self.state.replaced.push(id.clone(), new.slot != *old);
                 }
             }
-            fields.change(&ready, &mut changes);
+            fields.change(&ready, &mut changes, &self.state.files);
             self.state.field_changes.fetch_add(
                 if fields.ready().next().is_none() { 0 } else { slot_changes.len() as u64 },
                 Ordering::AcqRel,
             );
-            fields.change(&building, &mut later_changes);
+            fields.change(&building, &mut later_changes, &self.state.files);
         }
         for SlotChange { old, new, .. } in slot_changes {
             if let Some(old) = old

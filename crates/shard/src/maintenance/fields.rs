@@ -129,7 +129,7 @@ impl Maintenance {
         });
         let stored = current.collect();
         drop(ids);
-        fields.build(&step.spec, stored, Some(last));
+        fields.build(&step.spec, stored, Some(last), &self.state.files);
         Ok(cost)
     }
 

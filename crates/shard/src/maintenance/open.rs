@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use parking_lot::{Mutex, RwLock};
 use quiver_core::index::{Column, RestoringColumn, Stop, VectorSettings};
 use quiver_model::payload::ResultPayload;
-use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
+use quiver_model::{Path, PointId, PointVersion, Slot, Vector, VectorName};
 use quiver_paging::checkpoint::{CheckpointError, Join};
 use quiver_paging::pager::{IndexFiles, Placement};
 use quiver_paging::slots::{Bitmap, Ids, PointLocation, SLOT_COUNT_MAX, Slots};
@@ -34,7 +34,7 @@ use crate::resharding::ReshardingState;
 use crate::state::capacity::Capacity;
 use crate::state::change_clock::ChangeClock;
 use crate::state::dropped::{Dropped, Sweep};
-use crate::state::field_set::{Abandoned, FieldSet, expiry_in, make_room_for_entries};
+use crate::state::field_set::{Abandoned, FieldSet, expiry_in, lacks_memory_for, make_room_for_entries};
 use crate::state::id_ranges::IdRanges;
 use crate::state::lost::LostPoints;
 use crate::state::replaced::Replaced;
@@ -352,12 +352,13 @@ impl<'a> Opening<'a> {
             stale.extend(self.fields.iter_mut().map(|index| !index.keep(slot, version)));
             if let Some(stored) = &mut stored_payloads {
                 self.payloads_read += 1;
+                let mut too_large = Vec::new();
                 while let Some(next) = stored.next_if(|next| !matches!(next, Ok((of, _)) if *of > id)) {
                     let (of, payload) = next?;
                     let of_point = self.fields.iter_mut().zip(&stale).filter(|(_, is_stale)| of == id && **is_stale);
-                    of_point.for_each(|(index, _)| put_values(index, slot, &payload, &self.files));
+                    too_large.extend(put_values(of_point.map(|(index, _)| index), slot, &payload, &self.files));
                 }
-                self.abandon_exhausted();
+                self.abandon_exhausted(&too_large);
             } else if stale.contains(&true) {
                 self.wanted.push((id, slot));
             }
@@ -403,22 +404,38 @@ impl<'a> Opening<'a> {
         let keys = specs.iter().flat_map(|spec| spec.payload_keys()).collect();
         for (id, slot) in std::mem::take(&mut self.wanted) {
             let payload = self.store.partial_payload(&id, &keys)?;
-            self.fields.iter_mut().for_each(|index| put_values(index, slot, &payload, &self.files));
-            self.abandon_exhausted();
+            let too_large = put_values(self.fields.iter_mut(), slot, &payload, &self.files);
+            self.abandon_exhausted(&too_large);
         }
         Ok(())
     }
 
-    fn abandon_exhausted(&mut self) {
-        let exhausted = self.fields.extract_if(.., |field| self.capacity.is_exhausted(field.index().fill()));
+    /// Abandons the indexes that run out of rows, and those that are `too_large` for the memory.
+    fn abandon_exhausted(&mut self, too_large: &[Path]) {
+        let exhausted = self.fields.extract_if(.., |field| {
+            self.capacity.is_exhausted(field.index().fill()) || too_large.contains(&field.spec().path)
+        });
         self.abandoned.extend(exhausted.map(|field| Abandoned::of(field.index())));
     }
 }
 
-fn put_values(index: &mut RestoringField, slot: Slot, payload: &ResultPayload, files: &IndexFiles) {
-    let values = index.spec().select_stored(payload);
-    make_room_for_entries(files, values.entry_count());
-    index.put(slot, values);
+/// Gives indexes their values of a payload, and returns the paths of those for which there was no memory.
+fn put_values<'a>(
+    indexes: impl Iterator<Item = &'a mut RestoringField>,
+    slot: Slot,
+    payload: &ResultPayload,
+    files: &IndexFiles,
+) -> Vec<Path> {
+    let mut too_large = Vec::new();
+    for index in indexes {
+        let values = index.spec().select_stored(payload);
+        make_room_for_entries(files, values.entry_count());
+        match lacks_memory_for(files, index.spec(), &values) {
+            true => too_large.push(index.spec().path.clone()),
+            false => index.put(slot, values),
+        }
+    }
+    too_large
 }
 
 /// The stored vectors of points that are asked for in the order of their ids, and may be skipped.

@@ -4,7 +4,7 @@
 //! commands in flight, and for replicas whose indexes have more garbage. Applying a command never depends on it.
 //!
 //! One command can still bring any number of values, if it sets a payload by a filter, and so can a new index over stored points. A field
-//! index that is about to run out of rows is *abandoned*: its replica goes on without it, and evaluates filters on the payloads.
+//! index that is about to run out of rows or of memory is *abandoned*: its replica goes on without it, and evaluates filters on the payloads.
 
 use quiver_model::Path;
 use quiver_paging::pager::Fill;
@@ -20,8 +20,8 @@ const POINTS_MAX: usize = SLOT_COUNT_MAX as usize / 16 * 15;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Full {
     #[error(
-        "the index of the field `{0}` has reached the size limit of a shard (16 GiB of distinct values). Delete this index, or use more \
-         shards"
+        "the index of the field `{0}` has reached the size limit of a shard (16 GiB of distinct values), or does not fit \
+         into memory. Delete this index, or use more shards or more memory"
     )]
     Field(Path),
     #[error("the text IDs have reached the size limit of a shard (16 GiB). Delete points, or use more shards")]

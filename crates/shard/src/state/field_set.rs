@@ -7,7 +7,7 @@
 //!   point.
 //! - An index that is being built receives every change since it was registered; the builder adds the points stored
 //!   before. It is not used before it is complete.
-//! - An index that grows too large is abandoned (see `capacity`): it is freed, and only its settings stay.
+//! - An index that grows too large for its shard or for the memory is abandoned (see `capacity`): it is freed, and only its settings stay.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +27,9 @@ use super::capacity::{Capacity, Full};
 use super::changed_slots::ChangedSlots;
 use super::id_ranges::IdRanges;
 use crate::ReadError;
+
+/// A value or token takes about this much memory in an index, with the garbage that it leaves.
+const BYTES_PER_ENTRY: usize = 128;
 
 /// The settings of a field index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,13 +118,23 @@ impl FieldChange {
 /// Spills indexes to disk if the memory has no room for so many more values or tokens. Payload indexes cannot do that themselves,
 /// because they are changed under a lock that searches need. The caller does not hold that lock.
 pub(crate) fn make_room_for_entries(files: &IndexFiles, entry_count: usize) {
-    /// This includes the garbage that an entry leaves.
-    const BYTES_PER_ENTRY: usize = 128;
     /// Smaller changes are left to the periodic measurement.
     const ENTRIES_MIN: usize = 256;
     if let Some(spill) = files.spill.as_ref().filter(|_| entry_count >= ENTRIES_MIN) {
         spill.take(entry_count * BYTES_PER_ENTRY);
     }
+}
+
+/// Returns whether an index has to be abandoned instead of getting these values. Its bitmaps and its small arrays cannot be spilled, so one
+/// log entry could otherwise get the process killed at every start. Points could not expire without their index, which therefore stays.
+pub(crate) fn lacks_memory_for(files: &IndexFiles, spec: &FieldSpec, values: &FieldValues) -> bool {
+    let bytes = values.entry_count() * BYTES_PER_ENTRY + values.text_bytes();
+    let may_be_abandoned = bytes > 0 && !matches!(spec.kind, FieldIndexKind::Expiry(_));
+    let lacks_memory = may_be_abandoned && files.spill.as_ref().is_some_and(|spill| spill.forbids_growth(bytes));
+    if lacks_memory {
+        tracing::error!(field = %spec.path, "abandoning a payload index, because the memory is exhausted");
+    }
+    lacks_memory
 }
 
 /// A step of building an index.
@@ -281,7 +294,7 @@ impl FieldSet {
     }
 
     /// Applies `changes`, which have values for these `specs`. Other indexes are not changed.
-    pub(crate) fn change(&mut self, specs: &[Arc<FieldSpec>], changes: &mut [FieldChange]) {
+    pub(crate) fn change(&mut self, specs: &[Arc<FieldSpec>], changes: &mut [FieldChange], files: &IndexFiles) {
         let capacity = self.capacity;
         for (nth, spec) in specs.iter().enumerate() {
             let Some(index) = self.index_of(spec) else { continue };
@@ -302,9 +315,12 @@ impl FieldSet {
                         if let Some(old) = old {
                             index.remove(*old);
                         }
-                        if let Some(values) = values.get_mut(nth).and_then(Option::take) {
-                            index.put(*slot, values);
+                        let Some(values) = values.get_mut(nth).and_then(Option::take) else { continue };
+                        if lacks_memory_for(files, spec, &values) {
+                            self.abandon(spec);
+                            break;
                         }
+                        index.put(*slot, values);
                     }
                 }
             }
@@ -420,13 +436,22 @@ impl FieldSet {
 
     /// Adds stored points up to `last`, each at its current slot. It does nothing if the index is no longer wanted.
     /// A new index is abandoned as soon as it is full, since the shard could take no more data with it.
-    pub(crate) fn build(&mut self, spec: &Arc<FieldSpec>, stored: Vec<(Slot, FieldValues)>, last: Option<PointId>) {
+    pub(crate) fn build(
+        &mut self,
+        spec: &Arc<FieldSpec>,
+        stored: Vec<(Slot, FieldValues)>,
+        last: Option<PointId>,
+        files: &IndexFiles,
+    ) {
         let (index, progress) = match (self.automatic.with_spec(spec), self.building.get_mut(&spec.path)) {
             (Some(one), _) => (&mut one.index, &mut one.last),
             (None, Some(one)) if Arc::ptr_eq(one.index.spec(), spec) => (&mut one.index, &mut one.last),
             _ => return,
         };
         for (slot, values) in stored {
+            if lacks_memory_for(files, spec, &values) {
+                return self.abandon(spec);
+            }
             index.put(slot, values);
             let fill = index.fill();
             if self.capacity.is_full(fill) || self.capacity.is_exhausted(fill) {
