@@ -89,7 +89,7 @@ impl Admin {
         let options = WriteOptions { wait: true, deadline: None };
         let withdrawn = self.change_schema(&before.collection.name, options, |_, _| Ok(command)).await;
         let why = format!(
-            "no index of the field `{path}` was created: it would exceed the size limit of a shard. Use more shards"
+            "no index of the field `{path}` was created: it would exceed the size limit of a shard, or the memory. Use more shards or more memory"
         );
         withdrawn.err().unwrap_or(EngineError::ShardFull { why }.into())
     }
