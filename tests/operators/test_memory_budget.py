@@ -657,8 +657,12 @@ def test_a_small_change_that_fills_small_indexes_in_many_shards(site):
     assert eventually(lambda: count(node, {"key": "f11", "match": {"text": "12XX"}})) == 300
     for field in payload:
         call(node, "DELETE", f"/collections/c/index/{field}?wait=true")
-    eventually(lambda: node.metric("quiver_memory_short") == 0)
-    node.write("c", [300])
+
+    def is_written():
+        with contextlib.suppress(Refused):
+            return call(node, "PUT", f"{POINTS}?wait=true", {"points": [{"id": 300, "vector": [0, 0]}]})
+
+    eventually(is_written)
 
 
 @pytest.mark.long

@@ -17,7 +17,7 @@ use quiver_paging::pager::{Part, Spill};
 use quiver_storage::{PointDb, Position, StorageError};
 
 use super::{checkpoint, open_lazily};
-use crate::tests::{DB, Reference, Rng, check_equal, color_is, settings};
+use crate::tests::{DB, Reference, Rng, check_equal, color_is, payload, settings};
 use crate::*;
 
 const ID: ShardId = ShardId(3);
@@ -445,4 +445,28 @@ fn unquantized_vectors_that_will_not_fit_the_memory_get_their_files_before_they_
     assert!(spill.moved_bytes(Part::Codes) >= 3 * POINTS * DIM as u64 * 4 - ROOM_BYTES as u64);
     assert_eq!(hits(&shard, 1), want);
     shard.validate().unwrap();
+}
+
+#[test]
+fn an_index_that_grows_while_the_memory_is_exhausted_is_abandoned_until_a_start_has_room() {
+    let (mut saved, shard) = Saved::plain();
+    drop(shard);
+    let is_exhausted = Arc::new(AtomicBool::new(true));
+    let measured = Arc::clone(&is_exhausted);
+    let spill =
+        Spill::new(Box::new(|| i64::MAX), 0).with_exhaustion(Box::new(move || measured.load(Ordering::Relaxed)));
+    saved.settings.spill = Some(Arc::new(spill));
+    let check = |shard: &Shard, is_abandoned: bool| {
+        assert_eq!(shard.has_abandoned(&"color".parse().unwrap()), is_abandoned);
+        assert_eq!(shard.count(Some(&color_is("color 19")), &Stop::new()).unwrap(), POINTS);
+    };
+    let colors: Vec<String> = (0..20).map(|number| format!("color {number}")).collect();
+    let (select, payload) = (PointSelector::Filter(Default::default()), payload(serde_json::json!({"color": colors})));
+    let shard = saved.open();
+    apply(&shard, 2, Some(&PointOp::SetPayload { select, payload, key: None })).unwrap();
+    check(&shard, true);
+    drop(shard);
+    check(&saved.open(), true);
+    is_exhausted.store(false, Ordering::Relaxed);
+    check(&saved.open(), false);
 }
