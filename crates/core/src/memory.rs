@@ -39,7 +39,7 @@ pub struct Memory {
     /// It is locked briefly.
     turns: Mutex<Vec<Turn>>,
     /// For each [`MemoryUse`], these are the queue of whole turns and that of turns which share memory.
-    queues: [[Arc<Queue>; 2]; 5],
+    queues: [[Arc<Queue>; 2]; 6],
     promised: PendingBytes,
 }
 
@@ -188,9 +188,9 @@ impl Memory {
     }
 
     /// Waits until a shard may apply a change that can take hundreds of megabytes. One shard at a time may do so for each gibibyte of the
-    /// limit, in the order in which they have asked. Four times as many may scan payloads, which needs less.
+    /// limit, in the order in which they have asked. Four times as many may scan or index payloads, which needs less.
     pub fn wait_for_turn(&self, usage: MemoryUse) -> ApplyTurn {
-        let per_gibibyte = if usage == MemoryUse::Scans { 4 } else { 1 };
+        let per_gibibyte = if matches!(usage, MemoryUse::Scans | MemoryUse::Indexes) { 4 } else { 1 };
         self.queues[usage as usize][0].wait_for(1, (self.limit_bytes() / ((1 << 30) / per_gibibyte)).max(1))
     }
 
@@ -286,6 +286,8 @@ pub enum MemoryUse {
     Payloads,
     /// It tests stored payloads against a filter.
     Scans,
+    /// It adds many values to its payload indexes.
+    Indexes,
     /// It reads a part of its stored points for an image or a snapshot.
     Exports,
 }

@@ -10,6 +10,7 @@ use quiver_storage::StorageError;
 
 use super::{Applier, Entry};
 use crate::command::{PART_BYTES_MAX, expanding_bytes_and_vectors, upserted_points};
+use crate::state::field_set::BYTES_PER_ENTRY;
 
 /// Decoding takes up to about this many times the size of a command.
 const DECODED_PER_ENCODED: usize = 64;
@@ -62,6 +63,13 @@ impl Applier {
             turn.take();
             turn = self.memory().map(|memory| memory.wait_for_turn(MemoryUse::Scans));
         }
+    }
+
+    /// Waits for a turn to add this many values or tokens to payload indexes, unless they are few. Hundreds of shards could otherwise all
+    /// find enough memory at the same time.
+    pub(super) fn turn_for_entries(&self, entry_count: usize) -> Option<ApplyTurn> {
+        let bytes = Some(entry_count * BYTES_PER_ENTRY).filter(|bytes| *bytes > SMALL_BYTES)?;
+        Some(self.memory()?.wait_for_bytes(MemoryUse::Indexes, bytes as u64))
     }
 
     /// Waits for a turn to change stored points. How large they are is known only once they have been read.

@@ -129,11 +129,10 @@ impl Applier {
         // changes.
         let mut later_changes: Vec<FieldChange> =
             slot_changes.iter().map(|change| self.field_change(change, &building, true)).collect::<Result<_, _>>()?;
-        make_room_for_entries(
-            &self.state.files,
-            changes.iter().chain(&later_changes).map(FieldChange::entry_count).sum(),
-        );
         {
+            let entry_count = changes.iter().chain(&later_changes).map(FieldChange::entry_count).sum();
+            let _turn = self.turn_for_entries(entry_count);
+            make_room_for_entries(&self.state.files, entry_count);
             let mut fields = self.state.fields.write();
             let mut ids = self.state.ids.write();
             for SlotChange { id, old, new, payload } in &slot_changes {

@@ -29,7 +29,7 @@ use super::id_ranges::IdRanges;
 use crate::ReadError;
 
 /// A value or token takes about this much memory in an index, with the garbage that it leaves.
-const BYTES_PER_ENTRY: usize = 128;
+pub(crate) const BYTES_PER_ENTRY: usize = 128;
 
 /// The settings of a field index.
 #[derive(Clone, Debug, PartialEq, Eq)]
