@@ -76,8 +76,9 @@ fn is_exhausted(memory: &Memory) -> bool {
 
 /// Returns a function that tells whether a block may add `bytes` to a process that should stay below `bytes_max`.
 fn room_for_blocks(used: impl Fn() -> Option<u64>) -> impl Fn(u64, u64) -> bool {
-    /// A block needs room for itself and for the copies that RocksDB makes of it, which cannot go to files.
-    const COPIES: u64 = 4;
+    /// A block needs room for itself, for the copies that RocksDB makes while it reads and flushes, and for blocks that other threads have
+    /// allocated but not written yet.
+    const COPIES: u64 = 8;
     /// The memory is measured again once blocks have asked for this fraction of it.
     const MEASURED_PER_MAX: u64 = 256;
     let (used_bytes, unmeasured_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -260,11 +261,11 @@ mod tests {
     }
 
     #[test]
-    fn a_block_fits_if_it_leaves_room_for_three_copies() {
+    fn a_block_fits_if_it_leaves_room_for_seven_copies() {
         const MIB: u64 = 1 << 20;
         let used = AtomicU64::new(112 * MIB);
         let fits = room_for_blocks(|| Some(used.load(Relaxed)));
-        assert!(fits(100 * MIB, 512 * MIB) && !fits(101 * MIB, 512 * MIB));
+        assert!(fits(50 * MIB, 512 * MIB) && !fits(51 * MIB, 512 * MIB));
         // Smaller blocks notice the growth once they add up to 2 MiB.
         used.store(510 * MIB, Relaxed);
         assert_eq!([(); 3].map(|()| fits(MIB, 512 * MIB)), [true, false, false]);
