@@ -60,13 +60,12 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
     memory
 }
 
-/// Returns whether the process is close to its limit, even without what requests hold and what the allocator keeps for later.
+/// Returns whether the process is close to its limit, and memory would be short even without requests and without what the allocator keeps.
 fn is_exhausted(memory: &Memory) -> bool {
     let is_close = || {
-        let resident = Resident::now().filter(|resident| !resident.is_total);
-        resident.is_some_and(|resident| {
-            resident.anonymous_bytes > memory.replica_bytes_max().saturating_add(memory.budget().held_bytes())
-        })
+        let bytes_max =
+            memory.short_bytes().saturating_add(memory.budget().held_bytes()).max(memory.replica_bytes_max());
+        Resident::now().is_some_and(|resident| !resident.is_total && resident.anonymous_bytes > bytes_max)
     };
     is_close() && {
         memory::trim();
