@@ -67,7 +67,7 @@ def assert_fewer_reads(nodes, name, share, **options):
 
 def assert_below(nodes, count, limit):
     """Compares two numbers of reads. It may skip the test, so call it after the checks of results."""
-    # A node also flushes when any of its shards has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
+    # A node also flushes when any shard has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
     if count >= limit and any((node.metric('quiver_vector_reads_total{source="page_cache"}') or 0) >= CACHED_READS for node in nodes):
         pytest.skip("the vectors were flushed and count as cached, so the shards need not share their rescoring")
     assert 0 < count < limit
