@@ -644,15 +644,18 @@ def test_a_small_change_that_fills_small_indexes_in_many_shards(site):
     call(node, "PUT", "/collections/c", {"vectors": PLAIN, "shard_number": 100})
     node.write("c", range(300))
     payload = {f"f{number}": " ".join(f"{word:x<200}" for word in range(35)) for number in range(12)}
+    # The request reserves memory for a copy of this for each shard.
+    padding = {"padding": "x" * 200_000}
     schema = {"type": "text", "tokenizer": "prefix", "max_token_len": 200}
     for field in payload:
         call(node, "PUT", "/collections/c/index?wait=true", {"field_name": field, "field_schema": schema})
     with anonymous_memory_within_limit(node):
-        call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": payload})
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": payload | padding})
     assert "abandoning a payload index" in node.log_path.read_text()
-    kill(node)
-    start(node)
-    assert peak_mib(node) < LIMIT_MIB
+    for end in (kill, stop):
+        end(node)
+        start(node)
+        assert peak_mib(node) < LIMIT_MIB
     # Only the tokenizer of the index finds a word that is written in another case.
     assert eventually(lambda: count(node, {"key": "f11", "match": {"text": "12XX"}})) == 300
     for field in payload:

@@ -60,11 +60,13 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
     memory
 }
 
-/// Returns whether the process is close to its limit, and memory would be short even without requests and without what the allocator keeps.
+/// Returns whether the process is close to its limit, even without what the allocator keeps for later.
 fn is_exhausted(memory: &Memory) -> bool {
     let is_close = || {
-        let bytes_max =
-            memory.short_bytes().saturating_add(memory.budget().held_bytes()).max(memory.replica_bytes_max());
+        // Requests return their memory, but they excuse little of it, because much of what they hold is only reserved.
+        let (least, without_requests) =
+            (memory.replica_bytes_max(), memory.short_bytes().saturating_add(memory.budget().held_bytes()));
+        let bytes_max = without_requests.clamp(least, least + memory.limit_bytes().saturating_sub(least) / 5);
         Resident::now().is_some_and(|resident| !resident.is_total && resident.anonymous_bytes > bytes_max)
     };
     is_close() && {

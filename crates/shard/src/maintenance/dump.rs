@@ -1,10 +1,11 @@
 //! Scans points of a shard as of one moment, for snapshots and backups.
 
 use std::collections::BTreeSet;
+use std::iter::Peekable;
 
 use quiver_core::index::Stop;
 use quiver_core::memory::MemoryUse;
-use quiver_model::{NamedVectors, Point, PointId, PointVersion, VectorName};
+use quiver_model::{NamedVectors, Point, PointId, PointVersion, Vector, VectorName};
 use quiver_storage::{Position, ReadView, StorageError};
 
 use super::Maintenance;
@@ -47,13 +48,14 @@ impl PointsView<'_> {
         let show = |id, vectors, payload: Option<_>| {
             show(Point { id, vectors, payload: payload.unwrap_or_default() }).map(|()| true)
         };
-        self.join(span, payloads, stop, show).map(drop)
+        let mut vectors = self.view.iter_vectors(span.0.clone()).peekable();
+        self.join(span, payloads, &mut vectors, stop, show).map(drop)
     }
 
     /// Like [`PointsView::read`], without parsing the payloads.
     ///
     /// RocksDB keeps a copy of the value at an iterator, and `show` may wait for a client. The points are therefore read in parts, for which
-    /// the readers of a node take turns, and no iterator is open while they are shown.
+    /// the readers of a node take turns, and no iterator over payloads is open while they are shown.
     pub fn read_stored<E: From<ReadError>>(
         &self,
         (mut from, until): Span,
@@ -64,14 +66,22 @@ impl PointsView<'_> {
         /// A point takes about this much memory in addition to its data.
         const POINT_BYTES: usize = 512;
         let memory = self.state.settings.load().memory.clone();
+        // A new iterator would step over the same deleted vectors for each part.
+        let mut stored_vectors = self.view.iter_vectors(from.clone()).peekable();
         loop {
             let turn = memory.as_ref().map(|memory| memory.wait_for_turn(MemoryUse::Exports));
             let (mut part, mut bytes) = (Vec::new(), 0);
             let payloads = self.view.iter_payloads_as_json(from.clone());
-            from = self.join::<_, E>((from, until.clone()), payloads, stop, |id, vectors, payload| {
-                bytes += POINT_BYTES + part.push_mut(StoredPoint::new(id, vectors, payload.as_ref())).bytes();
-                Ok(bytes < PART_BYTES)
-            })?;
+            from = self.join::<_, E>(
+                (from, until.clone()),
+                payloads,
+                &mut stored_vectors,
+                stop,
+                |id, vectors, payload| {
+                    bytes += POINT_BYTES + part.push_mut(StoredPoint::new(id, vectors, payload.as_ref())).bytes();
+                    Ok(bytes < PART_BYTES)
+                },
+            )?;
             drop(turn);
             part.into_iter().try_for_each(&mut *show)?;
             if from.is_none() {
@@ -85,12 +95,12 @@ impl PointsView<'_> {
         &self,
         (from, until): Span,
         payloads: impl Iterator<Item = Result<(PointId, P), StorageError>>,
+        vectors: &mut Peekable<impl Iterator<Item = Result<(PointId, VectorName, Vector), StorageError>>>,
         stop: &Stop,
         mut show: impl FnMut(PointId, NamedVectors, Option<P>) -> Result<bool, E>,
     ) -> Result<Option<PointId>, E> {
         let failed = |error| E::from(ReadError::Storage(error));
         let mut payloads = payloads.peekable();
-        let mut vectors = self.view.iter_vectors(from.clone()).peekable();
         let mut wants_more = true;
         for head in self.view.iter_heads(from) {
             stop.poll().map_err(ReadError::from)?;

@@ -52,6 +52,9 @@ pub(super) const LOOKED_UP_ONE_IN: usize = 16;
 /// The files of a smaller shard are read by one thread.
 const JOINED_SLOTS_MIN: usize = 10_000;
 
+/// A payload index takes up to about this many times the size of its file.
+const MEMORY_PER_FILE_BYTE: usize = 4;
+
 type Stored = Result<(PointId, VectorName, Vector), StorageError>;
 
 /// Like [`Shard::open`], but leaves vectors to [`Shard::load_vectors`] and to the requests that need them.
@@ -193,7 +196,10 @@ impl<'a> Opening<'a> {
         let load_field = |(spec, placement): &(Arc<FieldSpec>, Placement)| {
             let (folder, stamp) = checkpoint?;
             let path = folder.join(file("field", &spec.path.to_string()));
-            Some(RestoringField::load(Arc::clone(spec), placement.clone(), &path, *stamp))
+            // Earlier shards may have filled the memory. An index without its file is rebuilt, and abandoned if that is still so.
+            let bytes = path.metadata().map_or(0, |file| file.len() as usize * MEMORY_PER_FILE_BYTE);
+            let fits = files.spill.as_ref().is_none_or(|spill| !spill.forbids_growth(bytes));
+            fits.then(|| RestoringField::load(Arc::clone(spec), placement.clone(), &path, *stamp))
         };
         let load_column = |&(name, settings): &(&VectorName, &VectorSettings)| {
             let (folder, stamp) = checkpoint?;
