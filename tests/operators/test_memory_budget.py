@@ -1,5 +1,6 @@
 """A node refuses what does not fit into its memory, and stays below its limit meanwhile. The kernel does not enforce the limit here."""
 
+import collections
 import concurrent.futures
 import contextlib
 import itertools
@@ -9,6 +10,7 @@ import re
 import socket
 import subprocess
 import threading
+import time
 import urllib.request
 
 import grpc
@@ -36,11 +38,26 @@ def limited(node):
     node.binary = node.scratch / "limited"
     node.binary.write_text(script)
     node.binary.chmod(0o755)
+    node.sampled_mib = collections.Counter()
+    threading.Thread(target=sample_memory, args=[node], daemon=True).start()
     return node
 
 
+def sample_memory(node):
+    """Records the most memory of each kind that each process of a node has had, until the node's files are deleted."""
+    while node.scratch.exists():
+        # The process may not have started yet, or may have ended.
+        with contextlib.suppress(OSError, AttributeError, TypeError):
+            for name in ("RssAnon", "RssFile"):
+                key = node.process.pid, name
+                node.sampled_mib[key] = max(node.sampled_mib[key], status_mib(node, name))
+        time.sleep(0.02)
+
+
 def peak_mib(node):
-    return status_mib(node, "VmHWM") - status_mib(node, "RssFile")
+    """Returns the peak of the memory that the kernel cannot evict. The peak that it records includes briefly mapped files."""
+    anonymous, files = (max(node.sampled_mib[node.process.pid, name], status_mib(node, name)) for name in ("RssAnon", "RssFile"))
+    return max(anonymous, status_mib(node, "VmHWM") - files)
 
 
 @pytest.fixture
@@ -609,23 +626,6 @@ def test_a_wake_of_many_shards_with_many_indexes(site, tmp_path):
     assert peak_mib(node) < LIMIT_MIB
 
 
-@contextlib.contextmanager
-def anonymous_memory_within_limit(node):
-    """Samples the memory that the kernel cannot evict. The peak that the kernel records includes mapped files."""
-    is_done = threading.Event()
-
-    def sample():
-        return max(status_mib(node, "RssAnon") for _ in iter(lambda: is_done.wait(0.005), True))
-
-    with concurrent.futures.ThreadPoolExecutor(1) as pool:
-        peak = pool.submit(sample)
-        try:
-            yield
-        finally:
-            is_done.set()
-    assert peak.result() < LIMIT_MIB
-
-
 def test_a_text_whose_copies_in_its_indexes_exceed_the_memory(site):
     start(node := limited(site.node()))
     node.create("c")
@@ -633,8 +633,8 @@ def test_a_text_whose_copies_in_its_indexes_exceed_the_memory(site):
     keys = ["d" + "".join(steps) for steps in itertools.product(["[]", "[0]"], repeat=5)]
     for key in keys:
         call(node, "PUT", "/collections/c/index?wait=true", {"field_name": key, "field_schema": "keyword"})
-    with anonymous_memory_within_limit(node):
-        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"d": [[[[["x" * 15_000_000]]]]]}})
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"d": [[[[["x" * 15_000_000]]]]]}})
+    assert peak_mib(node) < LIMIT_MIB
     assert [count(node, {"key": key, "match": {"prefix": "xx"}}) for key in (keys[0], keys[-1])] == [1, 1]
 
 
@@ -649,8 +649,8 @@ def test_a_small_change_that_fills_small_indexes_in_many_shards(site):
     schema = {"type": "text", "tokenizer": "prefix", "max_token_len": 200}
     for field in payload:
         call(node, "PUT", "/collections/c/index?wait=true", {"field_name": field, "field_schema": schema})
-    with anonymous_memory_within_limit(node):
-        call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": payload | padding})
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": payload | padding})
+    assert peak_mib(node) < LIMIT_MIB
     assert "abandoning a payload index" in node.log_path.read_text()
     for end in (kill, stop):
         end(node)
@@ -682,8 +682,9 @@ def test_many_snapshots_of_large_points_at_once(site):
     def create():
         return call(node, "POST", "/collections/c/snapshots?wait=true")["size"]
 
-    with anonymous_memory_within_limit(node), concurrent.futures.ThreadPoolExecutor(8) as pool:
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
         assert min(pool.map(lambda make: make(), [download, create] * 4)) > 75_000_000
+    assert peak_mib(node) < LIMIT_MIB
 
 
 @pytest.mark.long
@@ -695,9 +696,9 @@ def test_an_index_that_is_created_for_a_very_long_text(site):
         change = {"points": [0], "key": f"texts[{number}]", "payload": {"text": "abcdefghijklmnopqrstuvwxyz " * 750_000}}
         eventually(lambda change=change: call(node, "POST", f"{POINTS}/payload?wait=true", change))
     schema = {"type": "text", "tokenizer": "prefix", "phrase_matching": True}
-    with anonymous_memory_within_limit(node):
-        call(node, "PUT", "/collections/c/index", {"field_name": "texts[].text", "field_schema": schema})
-        eventually(lambda: call(node, "GET", "/collections/c")["payload_schema"]["texts[].text"]["points"])
+    call(node, "PUT", "/collections/c/index", {"field_name": "texts[].text", "field_schema": schema})
+    eventually(lambda: call(node, "GET", "/collections/c")["payload_schema"]["texts[].text"]["points"])
+    assert peak_mib(node) < LIMIT_MIB
     assert count(node, {"key": "texts[].text", "match": {"text": "abc"}}) == 1
 
 
