@@ -668,6 +668,24 @@ def test_a_small_change_that_fills_small_indexes_in_many_shards(site):
     eventually(is_written)
 
 
+def test_an_index_that_was_abandoned_because_of_others_is_built_again(site):
+    start(node := limited(site.node()))
+    node.create("c")
+    node.write("c", range(300))
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "tags", "field_schema": "keyword"})
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {}, "payload": {"tags": words(100).split()}})
+    kill(node)
+    meminfo = node.scratch / "meminfo"
+    # The process needs more than this without any data.
+    meminfo.write_text("MemTotal: 16384 kB\n")
+    start(node)
+    with pytest.raises(Refused, match="does not fit into memory"):
+        call(node, "POST", "/collections/c/facet", {"key": "tags"})
+    meminfo.write_text(f"MemTotal: {LIMIT_MIB << 10} kB\n")
+    assert eventually(lambda: call(node, "POST", "/collections/c/facet", {"key": "tags", "limit": 1}))["hits"][0]["count"] == 300
+    node.write("c", [300])
+
+
 @pytest.mark.long
 def test_many_snapshots_of_large_points_at_once(site):
     start(node := limited(site.node()))

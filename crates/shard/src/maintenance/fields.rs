@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use quiver_core::index::Stop;
+use quiver_core::memory::Memory;
 use quiver_model::PointId;
 use quiver_model::payload::ResultPayload;
 use quiver_payload::index::FieldValues;
@@ -14,7 +15,7 @@ use quiver_storage::StorageError;
 
 use super::Maintenance;
 use crate::read::stored_payload_bytes;
-use crate::state::field_set::{BuildStep, make_room_for_entries};
+use crate::state::field_set::{BuildStep, Lack, make_room_for_entries};
 
 /// The most points that one step adds to an index, under the write lock.
 const BUILD_POINTS_MAX: usize = 128;
@@ -42,6 +43,25 @@ impl Maintenance {
         }
     }
 
+    /// Returns whether an index that was abandoned for lack of memory should be built again now.
+    pub(super) fn is_retry_due(&self) -> bool {
+        self.state.fields.try_read().is_some_and(|fields| fields.is_retry_due()) && self.has_memory_for_retry()
+    }
+
+    pub(super) fn retry_abandoned_index(&self) {
+        if self.is_retry_due()
+            && let Some(_writer) = self.applier.try_hold_changes()
+        {
+            self.state.fields.write().retry(&self.state.files);
+        }
+    }
+
+    /// The index may never fit, so an attempt ends before the node would refuse writes because of it.
+    fn has_memory_for_retry(&self) -> bool {
+        let has_room = |memory: &Memory| memory.used_bytes() < memory.index_bytes_max().midpoint(memory.short_bytes());
+        self.state.settings.load().memory.as_deref().is_none_or(has_room)
+    }
+
     /// Builds an index that is due, if the log is being replayed. The writes by filter in it may have had such an index when they
     /// were first applied, and each would now scan the shard.
     pub(crate) fn build_automatic_index_for_replay(&self) {
@@ -67,6 +87,10 @@ impl Maintenance {
         let (mut done, stop) = (0, Stop::of_thread());
         while done < budget && stop.poll().is_ok() {
             let Some(step) = self.state.fields.read().builds().next() else { break };
+            if step.is_retry && !self.has_memory_for_retry() {
+                self.state.fields.write().abandon(&step.spec, Lack::Memory);
+                continue;
+            }
             match self.build_step(&step, &stop) {
                 Ok(cost) => done += cost.div_ceil(UNIT_COST).max(1),
                 Err(_) if self.state.fields.write().drop_automatic(&step.spec) => {}

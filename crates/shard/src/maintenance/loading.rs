@@ -76,7 +76,9 @@ impl Maintenance {
 
     pub(crate) fn follow_memory(&self) -> bool {
         let has_work = |index: &&Arc<DenseIndex>| index.settle_cache() || index.do_searches_need_sweep();
-        self.state.all_columns().iter().filter_map(Column::dense).filter(has_work).count() > 0 || self.may_convert()
+        self.state.all_columns().iter().filter_map(Column::dense).filter(has_work).count() > 0
+            || self.may_convert()
+            || self.is_retry_due()
     }
 
     /// Fails if a vector cannot be read.

@@ -78,6 +78,7 @@ pub(crate) struct Maintenance {
 impl Maintenance {
     pub(crate) fn index_work(&self, budget: usize) -> usize {
         self.start_automatic_index();
+        self.retry_abandoned_index();
         let columns = self.state.all_columns();
         let others =
             self.build_fields(budget) + self.sweep_dropped(budget) + self.move_down() + self.convert_some(budget);

@@ -34,7 +34,7 @@ use crate::resharding::ReshardingState;
 use crate::state::capacity::Capacity;
 use crate::state::change_clock::ChangeClock;
 use crate::state::dropped::{Dropped, Sweep};
-use crate::state::field_set::{Abandoned, FieldSet, expiry_in, lacks_memory_for, make_room_for_entries};
+use crate::state::field_set::{Abandoned, FieldSet, Lack, expiry_in, lacks_memory_for, make_room_for_entries};
 use crate::state::id_ranges::IdRanges;
 use crate::state::lost::LostPoints;
 use crate::state::replaced::Replaced;
@@ -418,10 +418,10 @@ impl<'a> Opening<'a> {
 
     /// Abandons the indexes that run out of rows, and those that are `too_large` for the memory.
     fn abandon_exhausted(&mut self, too_large: &[Path]) {
-        let exhausted = self.fields.extract_if(.., |field| {
-            self.capacity.is_exhausted(field.index().fill()) || too_large.contains(&field.spec().path)
-        });
-        self.abandoned.extend(exhausted.map(|field| Abandoned::of(field.index())));
+        let exhausted = self.fields.extract_if(.., |field| self.capacity.is_exhausted(field.index().fill()));
+        self.abandoned.extend(exhausted.map(|field| Abandoned::of(field.index(), Lack::Rows)));
+        let too_large = self.fields.extract_if(.., |field| too_large.contains(&field.spec().path));
+        self.abandoned.extend(too_large.map(|field| Abandoned::of(field.index(), Lack::Memory)));
     }
 }
 

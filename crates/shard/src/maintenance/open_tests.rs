@@ -448,7 +448,7 @@ fn unquantized_vectors_that_will_not_fit_the_memory_get_their_files_before_they_
 }
 
 #[test]
-fn an_index_that_grows_while_the_memory_is_exhausted_is_abandoned_until_a_start_has_room() {
+fn an_index_that_grows_while_the_memory_is_exhausted_is_abandoned_until_there_is_room() {
     let (mut saved, shard) = Saved::plain();
     drop(shard);
     let is_exhausted = Arc::new(AtomicBool::new(true));
@@ -465,8 +465,23 @@ fn an_index_that_grows_while_the_memory_is_exhausted_is_abandoned_until_a_start_
     let shard = saved.open();
     apply(&shard, 2, Some(&PointOp::SetPayload { select, payload, key: None })).unwrap();
     check(&shard, true);
+    assert!(shard.spellings(&["color".parse().unwrap()], &[("colr".to_owned(), 1)], None, &Stop::new()).is_err());
     drop(shard);
-    check(&saved.open(), true);
+    let shard = saved.open();
+    let retry = || {
+        let began = std::time::Instant::now();
+        while !shard.follow_memory() {
+            assert!(began.elapsed().as_secs() < 60, "the index is not built again");
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+        check(&shard, true);
+        while shard.index_work(1_000) > 0 {}
+    };
+    retry();
+    check(&shard, true);
     is_exhausted.store(false, Ordering::Relaxed);
-    check(&saved.open(), false);
+    retry();
+    check(&shard, false);
+    assert_eq!(shard.fields()[&"color".parse().unwrap()].point_count, POINTS);
+    shard.validate().unwrap();
 }

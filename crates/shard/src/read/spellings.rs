@@ -37,6 +37,7 @@ impl Reader {
         corpus: Option<&Filter>,
         stop: &Stop,
     ) -> Result<Vec<Spellings>, ReadError> {
+        keys.iter().try_for_each(|key| self.state.fields.read().check_not_abandoned(key))?;
         let pin = self.state.slots.pin();
         let within = corpus.map(|corpus| self.cached_matching_slots(&pin, corpus, stop)).transpose()?;
         let within: Option<RoaringBitmap> = within.map(|slots| slots.iter().map(|slot| slot.0).collect());

@@ -5,6 +5,7 @@
 //!
 //! One command can still bring any number of values, if it sets a payload by a filter, and so can a new index over stored points. A field
 //! index that is about to run out of rows or of memory is *abandoned*: its replica goes on without it, and evaluates filters on the payloads.
+//! One that lacked memory is built again once there is room.
 
 use quiver_model::Path;
 use quiver_paging::pager::Fill;

@@ -8,9 +8,11 @@
 //! - An index that is being built receives every change since it was registered; the builder adds the points stored
 //!   before. It is not used before it is complete.
 //! - An index that grows too large for its shard or for the memory is abandoned (see `capacity`): it is freed, and only its settings stay.
+//!   If it is built again, it counts as abandoned until it is complete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use quiver_model::collection::Expiry;
@@ -39,6 +41,11 @@ pub struct FieldSettings {
 }
 
 impl FieldSettings {
+    fn new_index(&self, path: &Path, files: &IndexFiles) -> FieldIndex {
+        let spec = Arc::new(FieldSpec::new(path.clone(), self.kind.clone()));
+        FieldIndex::new(spec, Placement::of_field(files, self.is_on_disk))
+    }
+
     fn are_of(&self, index: &FieldIndex) -> bool {
         index.spec().kind == self.kind && index.is_on_disk() == self.is_on_disk
     }
@@ -70,16 +77,31 @@ pub(crate) struct FieldSet {
     full: Arc<ArcSwapOption<Path>>,
 }
 
+/// What an index has run out of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lack {
+    Rows,
+    /// Another index may have caused this, and it may end.
+    Memory,
+}
+
 /// What is left of an index that has grown too large.
 pub(crate) struct Abandoned {
     spec: Arc<FieldSpec>,
     settings: FieldSettings,
+    lack: Lack,
+    since: Instant,
+    /// It is not built again for this long. The pause doubles with each attempt, because the index may never fit.
+    pause: Duration,
 }
 
 impl Abandoned {
-    pub(crate) fn of(index: &FieldIndex) -> Abandoned {
+    const PAUSE_MIN: Duration = Duration::from_secs(1);
+    const PAUSE_MAX: Duration = Duration::from_mins(10);
+
+    pub(crate) fn of(index: &FieldIndex, lack: Lack) -> Abandoned {
         let settings = FieldSettings { kind: index.spec().kind.clone(), is_on_disk: index.is_on_disk() };
-        Abandoned { spec: Arc::clone(index.spec()), settings }
+        Abandoned { spec: Arc::clone(index.spec()), settings, lack, since: Instant::now(), pause: Self::PAUSE_MIN }
     }
 }
 
@@ -143,6 +165,8 @@ pub(crate) struct BuildStep {
     /// The points after this one are next.
     pub(crate) last: Option<PointId>,
     pub(crate) is_automatic: bool,
+    /// Whether the index was abandoned before.
+    pub(crate) is_retry: bool,
 }
 
 impl FieldSet {
@@ -190,6 +214,30 @@ impl FieldSet {
         self.abandoned.contains_key(path)
     }
 
+    pub(crate) fn check_not_abandoned(&self, path: &Path) -> Result<(), ReadError> {
+        if !self.is_abandoned(path) {
+            return Ok(());
+        }
+        Err(StorageError::Failed { path: "index".into(), what: Full::Field(path.clone()).to_string() }.into())
+    }
+
+    /// Returns an index that was abandoned for lack of memory, and whose pause is over. They are built one at a time.
+    fn due_for_retry(&self) -> Option<&Abandoned> {
+        let is_due = |one: &&Abandoned| one.lack == Lack::Memory && one.since.elapsed() >= one.pause;
+        self.abandoned.values().find(is_due).filter(|_| self.building.is_empty())
+    }
+
+    pub(crate) fn is_retry_due(&self) -> bool {
+        self.due_for_retry().is_some()
+    }
+
+    /// Registers an abandoned index again, if one is due. The caller holds `writer`.
+    pub(crate) fn retry(&mut self, files: &IndexFiles) {
+        let Some(Abandoned { spec, settings, .. }) = self.due_for_retry() else { return };
+        let index = settings.new_index(&spec.path, files);
+        self.building.insert(spec.path.clone(), Building { index, last: None });
+    }
+
     /// Slots that have a point.
     pub(crate) fn present(&self) -> &RoaringBitmap {
         &self.present
@@ -235,10 +283,7 @@ impl FieldSet {
         if let Some(answer) = self.ready.get(path).and_then(&read) {
             return Ok(answer);
         }
-        if self.is_abandoned(path) {
-            let what = Full::Field(path.clone()).to_string();
-            return Err(StorageError::Failed { path: "index".into(), what }.into());
-        }
+        self.check_not_abandoned(path)?;
         let will_answer = self.building.get(path).is_some_and(|building| read(&building.index).is_some());
         let key = path.clone();
         Err(if will_answer { ReadError::FieldBuilding { key } } else { missing(key) })
@@ -290,6 +335,7 @@ impl FieldSet {
             spec: Arc::clone(index.spec()),
             last: last.clone(),
             is_automatic,
+            is_retry: self.is_abandoned(&index.spec().path),
         })
     }
 
@@ -300,7 +346,7 @@ impl FieldSet {
             let Some(index) = self.index_of(spec) else { continue };
             for change in changes.iter_mut() {
                 if capacity.is_exhausted(index.fill()) {
-                    self.abandon(spec);
+                    self.abandon(spec, Lack::Rows);
                     break;
                 }
                 match change {
@@ -317,7 +363,7 @@ impl FieldSet {
                         }
                         let Some(values) = values.get_mut(nth).and_then(Option::take) else { continue };
                         if lacks_memory_for(files, spec, &values) {
-                            self.abandon(spec);
+                            self.abandon(spec, Lack::Memory);
                             break;
                         }
                         index.put(*slot, values);
@@ -345,18 +391,22 @@ impl FieldSet {
     }
 
     /// Frees the index with this `spec`, ready or not.
-    fn abandon(&mut self, spec: &Arc<FieldSpec>) {
+    pub(crate) fn abandon(&mut self, spec: &Arc<FieldSpec>, lack: Lack) {
         if self.drop_automatic(spec) {
             return;
         }
-        let is_ready = self.ready.get(&spec.path).is_some_and(|index| Arc::ptr_eq(index.spec(), spec));
-        let index = match is_ready {
-            true => self.ready.remove(&spec.path),
-            false => self.building.remove(&spec.path).map(|building| building.index),
-        };
-        // One that is being built in its place may be smaller.
-        if let Some(index) = index.filter(|_| !self.building.contains_key(&spec.path)) {
-            self.abandoned.insert(spec.path.clone(), Abandoned::of(&index));
+        let (path, has_spec) = (&spec.path, |index: &FieldIndex| Arc::ptr_eq(index.spec(), spec));
+        if let Some((_, index)) = self.ready.extract_if(path..=path, |_, index| has_spec(index)).next() {
+            // One that is being built in its place may be smaller. If that was abandoned, its settings are the ones to keep.
+            if !self.building.contains_key(path) {
+                self.abandoned.entry(path.clone()).or_insert_with(|| Abandoned::of(&index, lack));
+            }
+        } else if let Some((_, built)) = self.building.extract_if(path..=path, |_, one| has_spec(&one.index)).next() {
+            let mut abandoned = Abandoned::of(&built.index, lack);
+            if let Some(earlier) = self.abandoned.get(path) {
+                abandoned.pause = (2 * earlier.pause).min(Abandoned::PAUSE_MAX);
+            }
+            self.abandoned.insert(path.clone(), abandoned);
         }
         self.update_texts();
         self.update_full();
@@ -409,8 +459,7 @@ impl FieldSet {
                 // Changed back before the other one was complete.
                 removed.extend(self.building.remove(path).map(|building| building.index));
             } else if !self.building.contains_key(path) && !self.abandoned.contains_key(path) {
-                let spec = Arc::new(FieldSpec::new(path.clone(), settings.kind.clone()));
-                let index = FieldIndex::new(spec, Placement::of_field(files, settings.is_on_disk));
+                let index = settings.new_index(path, files);
                 if self.present.is_empty() {
                     removed.extend(self.ready.insert(path.clone(), index));
                 } else {
@@ -450,12 +499,12 @@ impl FieldSet {
         };
         for (slot, values) in stored {
             if lacks_memory_for(files, spec, &values) {
-                return self.abandon(spec);
+                return self.abandon(spec, Lack::Memory);
             }
             index.put(slot, values);
             let fill = index.fill();
             if self.capacity.is_full(fill) || self.capacity.is_exhausted(fill) {
-                return self.abandon(spec);
+                return self.abandon(spec, Lack::Rows);
             }
         }
         *progress = last;
@@ -474,6 +523,9 @@ impl FieldSet {
         }
         let built = self.building.remove(&spec.path)?;
         let replaced = self.ready.insert(spec.path.clone(), built.index);
+        if self.abandoned.remove(&spec.path).is_some() {
+            tracing::info!(field = %spec.path, "an abandoned payload index has been built again");
+        }
         self.update_texts();
         self.update_full();
         replaced
