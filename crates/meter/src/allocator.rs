@@ -9,8 +9,11 @@ use crate::overflow::{self, LARGE_BYTES};
 /// A poll looks at the budget after its thread has allocated this much.
 const CHECK_INTERVAL_BYTES: usize = 256 << 10;
 
-/// The system's allocator needs about this much for each block, in addition to the block's size.
-const OVERHEAD_BYTES: usize = 16;
+/// Returns about how much the system's allocator needs for a block of this size. A string of one letter takes 32 bytes.
+#[inline(always)]
+fn block_bytes(size: usize) -> usize {
+    size.max(16) + 16
+}
 
 /// What a thread has done since its counts were last taken.
 struct Counts {
@@ -55,14 +58,14 @@ pub(crate) fn note_freed(bytes: usize) {
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note_allocated(layout.size() + OVERHEAD_BYTES);
+        note_allocated(block_bytes(layout.size()));
         // SAFETY: The caller meets the same conditions.
         unsafe { if layout.size() < LARGE_BYTES { System.alloc(layout) } else { alloc_large(layout, System::alloc) } }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note_allocated(layout.size() + OVERHEAD_BYTES);
+        note_allocated(block_bytes(layout.size()));
         // SAFETY: The caller meets the same conditions.
         unsafe {
             match layout.size() < LARGE_BYTES {
@@ -74,7 +77,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        note_freed(layout.size() + OVERHEAD_BYTES);
+        note_freed(block_bytes(layout.size()));
         // SAFETY: The caller meets the same conditions.
         unsafe {
             if layout.size() < LARGE_BYTES { System.dealloc(block, layout) } else { dealloc_large(block, layout) }
@@ -83,8 +86,8 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        note_allocated(new_size);
-        note_freed(layout.size());
+        note_allocated(block_bytes(new_size));
+        note_freed(block_bytes(layout.size()));
         // SAFETY: The caller meets the same conditions.
         unsafe {
             match layout.size().max(new_size) < LARGE_BYTES {

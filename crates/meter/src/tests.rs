@@ -58,6 +58,18 @@ fn a_request_is_charged_for_what_it_holds_on_any_thread() {
 }
 
 #[test]
+fn tiny_blocks_are_charged_for_the_smallest_size_of_the_allocator() {
+    let (budget, mut letters) = (budget(), Vec::with_capacity(MIB as usize));
+    let account = started(&budget);
+    account.run(|| letters.resize(MIB as usize, "a".to_owned()));
+    assert_eq!(budget.held_bytes(), 32 * MIB);
+    account.run(|| letters.iter_mut().for_each(|letter| letter.reserve_exact(47)));
+    assert_eq!(budget.held_bytes(), 64 * MIB);
+    account.run(|| letters.clear());
+    assert_eq!(budget.held_bytes(), 0);
+}
+
+#[test]
 fn a_request_that_cannot_fit_is_refused_for_good() {
     let (budget, too_large) = (budget(), Refusal::TooLarge { bytes_max: 70 * MIB });
     let account = started(&budget);
