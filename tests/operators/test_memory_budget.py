@@ -450,7 +450,8 @@ def test_a_start_makes_room_for_scattered_vectors_without_codes(node):
 
 BLUE = {"must": {"key": "text", "match": {"text": "blue"}}}
 LARGE_POINT = {"id": 1, "vector": [1, 1], "payload": {"items": OBJECTS * 300}}
-LONG_LISTS = [{"key": "text", "match": {"any": ["a"] * 1_000}}] * 3_600
+#: These take 144 MiB, and their evaluation 82 MiB more. The budget is about 300 MiB.
+LONG_LISTS = [{"key": "text", "match": {"any": ["a"] * 1_000}}] * 2_700
 WRITES_THAT_FIT_ONCE = {
     "text filter": ("POST", "/payload", {"filter": BLUE, "payload": LARGE_POINT["payload"]}),
     "text update_filter": ("PUT", "", {"points": [LARGE_POINT], "update_filter": BLUE}),
