@@ -4,11 +4,12 @@ import concurrent.futures
 import contextlib
 import re
 import threading
+import time
 
 import jwt
 import numpy as np
 import pytest
-from deployment import eventually, start
+from deployment import eventually, start, stop
 from rest_calls import call
 
 COUNT, DIM = 4_800, 32
@@ -49,15 +50,15 @@ def search(node, name, query, **options):
     return call(node, "POST", f"/collections/{name}/points/query", {"query": query.tolist()} | options)["points"]
 
 
-def reads(nodes, name, **options):
+def total_reads(nodes):
+    return sum(float(n) for node in nodes for n in re.findall(r"(?m)^quiver_vector_reads_total\S* (.*)$", node.page("/metrics")))
+
+
+def reads(nodes, name, count=32, **options):
     """Returns the number of vectors that a search reads. It is the median, because a shard may also measure its recall."""
-
-    def total():
-        return sum(float(n) for node in nodes for n in re.findall(r"(?m)^quiver_vector_reads_total\S* (.*)$", node.page("/metrics")))
-
     # Threads keep the vectors that they have just read, so no query is repeated.
-    queries = RNG.integers(-50, 50, (32, DIM))
-    return np.median(np.diff([search(nodes[0], name, query, **options) and total() for query in queries]))
+    queries = RNG.integers(-50, 50, (count, DIM))
+    return np.median(np.diff([search(nodes[0], name, query, **options) and total_reads(nodes) for query in queries]))
 
 
 def assert_fewer_reads(nodes, name, share, **options):
@@ -66,7 +67,7 @@ def assert_fewer_reads(nodes, name, share, **options):
 
 
 def assert_below(nodes, count, limit):
-    """Compares two numbers of reads. It may skip the test, so call it after the checks of results."""
+    """Compares two numbers of reads. It may skip the rest of the test."""
     # A node also flushes when any shard has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
     if count >= limit and any((node.metric('quiver_vector_reads_total{source="page_cache"}') or 0) >= CACHED_READS for node in nodes):
         pytest.skip("the vectors were flushed and count as cached, so the shards need not share their rescoring")
@@ -94,9 +95,9 @@ def assert_same_results(node, name, query, **options):
 
 
 @contextlib.contextmanager
-def never_idle(node, replicas=1):
+def never_idle(node):
     """Keeps writing to another collection, because a node flushes its vectors after a few seconds without writes."""
-    config = {"vectors": {"size": 2, "distance": "Dot"}, "hnsw_config": {"m": 0}, "replication_factor": replicas}
+    config = {"vectors": {"size": 2, "distance": "Dot"}, "hnsw_config": {"m": 0}}
     call(node, "PUT", "/collections/busy", config)
 
     def keep_writing():
@@ -120,13 +121,6 @@ def server(site):
         yield node
 
 
-@pytest.fixture
-def nodes(site):
-    nodes = site.cluster(UNCACHED)
-    with never_idle(nodes[0], replicas=3):
-        yield nodes
-
-
 @pytest.mark.parametrize(("distance", "is_ivf"), [("Cosine", False), ("Dot", False), ("Euclid", True)])
 def test_four_shards_read_about_as_much_as_one(server, distance, is_ivf):
     for name, shards in {"one": 1, "four": 4}.items():
@@ -138,12 +132,11 @@ def test_four_shards_read_about_as_much_as_one(server, distance, is_ivf):
     assert_below([server], reads([server], "four"), min(2 * reads([server], "one"), reads([server], "four", **SEPARATELY) / 2))
 
 
-def test_remote_shards_with_batches_and_prefetches(nodes):
+def test_remote_shards_with_batches_and_prefetches(site):
+    nodes = site.cluster(UNCACHED)
     node = nodes[0]
     create(node, "c", 4)
     fill(node, "c")
-    for one, query in zip(nodes, QUERIES, strict=False):
-        assert_exact_scores(assert_same_results(one, "c", query, with_payload=True), query)
 
     def batch(options):
         a, b = ({"query": query.tolist(), "limit": 20} | options for query in QUERIES[:2])
@@ -151,9 +144,22 @@ def test_remote_shards_with_batches_and_prefetches(nodes):
         searches += [{"prefetch": [a, b], "query": {"fusion": "dbsf"}}, a | {"query": {"nearest": 7, "mmr": {"candidates_limit": 30}}}]
         return call(node, "POST", "/collections/c/points/query/batch", {"searches": searches})
 
-    assert batch({}) == batch(SEPARATELY)
-    for options in ({}, {"with_payload": True}):
-        assert_fewer_reads(nodes, "c", 0.5, **options)
+    separate_reads = reads(nodes, "c", **SEPARATELY)
+    # After a start, no vectors count as cached. The first searches read too few of them to change that.
+    stop(*nodes)
+    start(*nodes)
+    asked = list(zip(nodes, QUERIES, strict=False))
+    hits = [eventually(lambda one=one, query=query: search(one, "c", query, limit=30, with_payload=True)) for one, query in asked]
+    batch_hits = batch({})
+    # A start reads some vectors in the background.
+    eventually(lambda: total_reads(nodes) == (time.sleep(2) or total_reads(nodes)))
+    for with_payload in (False, True):
+        assert_below(nodes, reads(nodes, "c", count=8, with_payload=with_payload), separate_reads / 2)
+
+    assert batch_hits == batch(SEPARATELY)
+    for (one, query), found in zip(asked, hits, strict=True):
+        assert found == assert_same_results(one, "c", query, with_payload=True)
+        assert_exact_scores(found, query)
 
 
 def test_a_tenant_ranks_the_prefetched_points_of_all_shards(site):
