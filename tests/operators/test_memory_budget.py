@@ -669,7 +669,7 @@ def test_a_small_change_that_fills_small_indexes_in_many_shards(site):
     eventually(is_written)
 
 
-def test_an_index_that_was_abandoned_because_of_others_is_built_again(site):
+def test_an_abandoned_index_is_built_again_once_there_is_memory(site):
     start(node := limited(site.node()))
     node.create("c")
     node.write("c", range(300))
@@ -678,12 +678,13 @@ def test_an_index_that_was_abandoned_because_of_others_is_built_again(site):
     kill(node)
     meminfo = node.scratch / "meminfo"
     # The process needs more than this without any data.
-    meminfo.write_text("MemTotal: 16384 kB\n")
+    meminfo.write_text("MemTotal: 4096 kB\n")
     start(node)
     with pytest.raises(Refused, match="does not fit into memory"):
         call(node, "POST", "/collections/c/facet", {"key": "tags"})
     meminfo.write_text(f"MemTotal: {LIMIT_MIB << 10} kB\n")
-    assert eventually(lambda: call(node, "POST", "/collections/c/facet", {"key": "tags", "limit": 1}))["hits"][0]["count"] == 300
+    eventually(lambda: "an abandoned payload index has been built again" in node.log_path.read_text())
+    assert [hit["count"] for hit in call(node, "POST", "/collections/c/facet", {"key": "tags", "limit": 200})["hits"]] == [300] * 100
     node.write("c", [300])
 
 
