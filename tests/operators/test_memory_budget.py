@@ -297,10 +297,16 @@ def test_large_payloads_are_replicated_to_another_shard_key(node):
     call(node, "PUT", "/collections/keys", {"vectors": PLAIN, "sharding_method": "custom"})
     for key in "ab":
         call(node, "PUT", "/collections/keys/shards", {"shard_key": key})
-    for first in range(0, 200, 10):
-        node.write("keys", range(first, first + 10), "a", {"items": OBJECTS * 3})
+    payloads = [{"items": OBJECTS * 250}] + [{"text": "x" * 5_000_000}] * 20
+    for number, payload in enumerate(payloads):
+        node.write("keys", [number], "a", payload)
+    node.write("keys", range(len(payloads), 2_000), "a")
     call(node, "POST", "/collections/keys/cluster", {"replicate_points": {"from_shard_key": "a", "to_shard_key": "b"}})
-    assert call(node, "POST", "/collections/keys/points/count", {"shard_key": "b"})["count"] == 200
+    assert call(node, "POST", "/collections/keys/points/count", {"shard_key": "b"})["count"] == 2_000
+    copies = call(node, "POST", "/collections/keys/points", {"shard_key": "b", "ids": [0, 1], "with_vector": True})
+    assert [(copy["vector"], copy["payload"]) for copy in copies] == [([0, 1], payloads[0]), ([1, 1], payloads[1])]
+    # The small points after the large ones are copied in long pages again.
+    assert call(node, "POST", "/collections/keys/points/delete?wait=true", {"shard_key": "b", "points": [0]})["operation_id"] < 100
 
 
 def test_a_small_change_of_payloads_in_very_many_shards(node):

@@ -13,20 +13,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quiver_control::Overload;
+use quiver_engine::checks::WritePlan;
 use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::write::plan_write;
 use quiver_engine::{Reach, WriteOptions, with_deadline};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
-use quiver_model::payload::ResultPayload;
 use quiver_model::query::ScrollRequest;
-use quiver_model::{Filter, PayloadSelector, Point, PointId, PointOp, Record, VectorSelector};
+use quiver_model::{Filter, PayloadSelector, PointId, VectorSelector};
 use quiver_runtime::task;
+use quiver_shard::StoredPoint;
 
 use crate::{Admin, EngineError, Error};
 
-/// Points per page that is read and written. Pages become shorter if one does not fit into the memory.
+/// The most points in a page that is read and written.
 const PAGE_POINTS_MAX: usize = 256;
+/// A page gets as many points as would have had this size in the previous one.
+const PAGE_BYTES: usize = 8 << 20;
+/// A page that does not fit into the memory shrinks by this factor, and none grows by more.
+const PAGE_FACTOR: usize = 4;
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// Concurrent copies on one node: each writes as fast as it can.
 pub(crate) const COPIES_MAX: usize = 4;
@@ -40,6 +44,13 @@ pub struct PointCopy {
     pub to: ShardKey,
     /// Which points; `None`: all.
     pub filter: Option<Filter>,
+}
+
+/// A page that has been copied.
+struct Page {
+    point_count: usize,
+    bytes: usize,
+    next_offset: Option<PointId>,
 }
 
 impl Admin {
@@ -89,25 +100,28 @@ impl Admin {
     async fn copy_points(&self, name: &str, created_index: u64, copy: &PointCopy) -> (u64, Result<(), Error>) {
         let (mut copied, mut offset, mut limit) = (0, None, PAGE_POINTS_MAX);
         loop {
-            // Each page is charged like a request, because its payloads are parsed.
+            // Each page is charged like a request, because its size is not known before.
             let account = self.engine.memory().budget().open();
             account.start(0);
             match account
                 .run_future(std::pin::pin!(self.copy_page(name, created_index, copy, (offset.clone(), limit))))
                 .await
             {
-                Ok((count, next)) => {
-                    copied += count;
-                    offset = next;
+                Ok(page) => {
+                    copied += page.point_count as u64;
+                    offset = page.next_offset;
                     if offset.is_none() {
                         return (copied, Ok(()));
                     }
+                    let fitting = PAGE_BYTES * page.point_count / page.bytes.max(1);
+                    limit = fitting.clamp(1, (limit * PAGE_FACTOR).min(PAGE_POINTS_MAX));
                 }
-                Err(Error::Engine(EngineError::AnswerTooLarge { .. } | EngineError::RequestTooLarge { .. }))
-                    if limit > 1 =>
-                {
-                    limit /= 4
-                }
+                Err(Error::Engine(
+                    EngineError::AnswerTooLarge { bytes_max } | EngineError::RequestTooLarge { bytes_max },
+                )) => match limit {
+                    1 => return (copied, Err(EngineError::RequestTooLarge { bytes_max }.into())),
+                    _ => limit = limit.div_ceil(PAGE_FACTOR),
+                },
                 // A page may be copied again, because that changes no point that the target has.
                 Err(Error::Engine(EngineError::Overloaded(_))) => tokio::time::sleep(BUSY_PAUSE).await,
                 Err(error) => return (copied, Err(error)),
@@ -115,14 +129,14 @@ impl Admin {
         }
     }
 
-    /// Copies the page from `offset` on. Returns its number of points, and the offset of the next page.
+    /// Copies the page from `offset` on.
     async fn copy_page(
         &self,
         name: &str,
         created_index: u64,
         copy: &PointCopy,
         (offset, limit): (Option<PointId>, usize),
-    ) -> Result<(u64, Option<PointId>), Error> {
+    ) -> Result<Page, Error> {
         let _call = self.control.begin_request()?;
         let checked = |route: CollectionRoute| match route.collection.created_index == created_index {
             true => Ok(route),
@@ -140,13 +154,13 @@ impl Admin {
         let (checked, source, request) = (&checked, &from, &request);
         let page = self.engine.read_part(name, Reach::of_read(source), LINEARIZABLE, |route| async move {
             let route = checked(route)?.read_by(source.as_ref())?;
-            let route = self.engine.barrier(route, LINEARIZABLE).await?;
+            let route = self.engine.barrier(route, LINEARIZABLE).await?.with_payload_text();
             let page = self.engine.gather_one(&route, Scroll::new(request.clone()), LINEARIZABLE).await?;
             Ok((page, route.collection))
         });
         let (page, read_from) = page.await?;
-        let count = page.points.len() as u64;
-        let points = page.points.into_iter().map(whole).collect();
+        let points: Vec<StoredPoint> = page.points.into_iter().map(StoredPoint::from).collect();
+        let (point_count, bytes) = (points.len(), points.iter().map(StoredPoint::bytes).sum());
         let to = Some(ShardKeySelector::Keys(vec![copy.to.clone()]));
         let target = checked(self.engine.route_to(name, Reach::of_read(&to)).await?)?;
         // The page must not fill a new vector that has the name of a dropped one.
@@ -154,21 +168,12 @@ impl Admin {
             let why = format!("a vector of {name} was dropped in the meantime; retry the request");
             return Err(EngineError::Unavailable { why }.into());
         }
-        let (mode, update_filter) = self.engine.insertion(&target.collection.config);
-        let insert = PointOp::Upsert { points, mode, update_filter };
-        for (route, plan) in plan_write(target.written_by(to.as_ref())?, insert, None)? {
-            self.engine.apply(name, &route, &plan, WriteOptions { wait: true, deadline: None }).await?;
+        // One shard key has one route.
+        if let Some(route) = target.written_by(to.as_ref())?.first() {
+            let config = &route.collection.config;
+            let plan = WritePlan::of_stored(config, route.shards.len(), points, self.engine.insertion(config))?;
+            self.engine.apply(name, route, &plan, WriteOptions { wait: true, deadline: None }).await?;
         }
-        Ok((count, page.next_offset))
-    }
-}
-
-/// The point of a record that was read with payload and vectors.
-fn whole(record: Record) -> Point {
-    let Record { id, payload, vectors, .. } = record;
-    Point {
-        id,
-        vectors: vectors.unwrap_or_default(),
-        payload: payload.map(ResultPayload::into_parsed).unwrap_or_default(),
+        Ok(Page { point_count, bytes, next_offset: page.next_offset })
     }
 }

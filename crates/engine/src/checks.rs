@@ -24,7 +24,9 @@ use quiver_model::{
     Vector, VectorParams,
 };
 use quiver_payload::filter::{has_text_conditions, needs_vectors, payload_keys};
-use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_translated, translate_op_for_log};
+use quiver_shard::{
+    ENTRY_POINTS_MAX, StoredPoint, TextIndexes, encode_stored_upsert, encode_translated, translate_op_for_log,
+};
 
 use crate::Error;
 use crate::error_conversions::from_write;
@@ -128,9 +130,31 @@ impl WritePlan {
             }
             other => plan.select(other, shard_count, &texts)?,
         }
-        match plan.commands.values().flatten().map(|command| command.len()).max() {
+        plan.checked()
+    }
+
+    /// Plans an upsert of distinct points whose payloads stay text. The filter must be small and have no text conditions.
+    pub fn of_stored(
+        config: &CollectionConfig,
+        shard_count: usize,
+        mut points: Vec<StoredPoint>,
+        (mode, update_filter): (UpsertMode, Option<Filter>),
+    ) -> Result<WritePlan, Error> {
+        check_each(config, points.iter_mut().map(|point| (point.id.clone(), &mut point.vectors)))?;
+        let encode = |points: Vec<StoredPoint>| {
+            let count = pieces(points.iter().map(StoredPoint::bytes).sum(), points.len(), None);
+            let entries = split(points, count).into_iter();
+            entries.map(|points| Bytes::from(encode_stored_upsert(&points, mode, update_filter.as_ref()))).collect()
+        };
+        let shards = by_shard(points, shard_count, |point| &point.id).into_iter();
+        let commands = shards.map(|(shard, points)| (shard, encode(points))).collect();
+        WritePlan { commands, ..WritePlan::default() }.checked()
+    }
+
+    fn checked(self) -> Result<WritePlan, Error> {
+        match self.commands.values().flatten().map(|command| command.len()).max() {
             Some(bytes) if bytes > COMMAND_BYTES_MAX => Err(Error::TooLarge { bytes, bytes_max: COMMAND_BYTES_MAX }),
-            _ => Ok(plan),
+            _ => Ok(self),
         }
     }
 

@@ -141,6 +141,12 @@ impl From<&String> for Scope {
 }
 
 impl CollectionRoute {
+    /// This does for a route what [`Scope::with_payload_text`] does for a request.
+    pub fn with_payload_text(mut self) -> CollectionRoute {
+        self.context.payload_form = PayloadForm::Text;
+        self
+    }
+
     /// The shards a read goes to: those of the keys it names, or all.
     pub fn read_by(&self, selector: Option<&ShardKeySelector>) -> Result<CollectionRoute, Error> {
         let Some(selector) = selector else { return Ok(self.clone()) };

@@ -1,7 +1,7 @@
 //! A point that is copied from a shard to a log or a file. Its payload stays text, because a parsed one takes up to sixty times the memory.
 
-use quiver_model::payload::PayloadJson;
-use quiver_model::{NamedVectors, Point, PointId, Vector};
+use quiver_model::payload::{PayloadJson, ResultPayload};
+use quiver_model::{NamedVectors, Point, PointId, Record, Vector};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::lazy_payload::LazyPayload;
@@ -41,6 +41,17 @@ impl StoredPoint {
 impl From<Point> for StoredPoint {
     fn from(Point { id, vectors, payload }: Point) -> StoredPoint {
         StoredPoint { id, vectors, payload: payload.to_json() }
+    }
+}
+
+/// The record should have been read with its whole payload and all its vectors.
+impl From<Record> for StoredPoint {
+    fn from(Record { id, payload, vectors, .. }: Record) -> StoredPoint {
+        let vectors = vectors.unwrap_or_default();
+        match payload.unwrap_or_default() {
+            ResultPayload::Parsed(payload) => Point { id, vectors, payload }.into(),
+            ResultPayload::Text(json) => StoredPoint::new(id, vectors, Some(&json)),
+        }
     }
 }
 

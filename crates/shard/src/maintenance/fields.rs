@@ -58,7 +58,7 @@ impl Maintenance {
 
     /// The index may never fit, so an attempt ends before the node would refuse writes because of it.
     fn has_memory_for_retry(&self) -> bool {
-        let has_room = |memory: &Memory| memory.used_bytes() < memory.index_bytes_max().midpoint(memory.short_bytes());
+        let has_room = |memory: &Memory| memory.used_bytes() < memory.short_bytes() / 100 * 99;
         self.state.settings.load().memory.as_deref().is_none_or(has_room)
     }
 
