@@ -46,8 +46,8 @@ pub struct Memory {
 impl Memory {
     /// Memory is short while more than `short_percent` of `limit_bytes` is in use.
     pub fn new(limit_bytes: u64, short_percent: u64) -> Memory {
-        Memory {
-            budget: Arc::new(Budget::new(limit_bytes)),
+        let memory = Memory {
+            budget: Arc::default(),
             short_percent,
             used_bytes: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
@@ -55,7 +55,9 @@ impl Memory {
             turns: Mutex::default(),
             queues: Default::default(),
             promised: PendingBytes::default(),
-        }
+        };
+        memory.set_limit(limit_bytes);
+        memory
     }
 
     /// With something that makes room before memory is short.
@@ -86,6 +88,18 @@ impl Memory {
     /// Changes that, as when a container is resized. What was sized by [`Memory::part`] before stays as it is.
     pub fn set_limit(&self, limit_bytes: u64) {
         self.budget.set_limit(limit_bytes);
+        self.budget.set_margin(self.top_bytes() / 16 * 10);
+    }
+
+    /// Returns the last tenth of the limit, or what is above the threshold for writes if that is less.
+    fn top_bytes(&self) -> u64 {
+        self.limit_bytes() / 100 * 100_u64.saturating_sub(self.short_percent).min(10)
+    }
+
+    /// Returns how much may be in use before the process is about to be killed. The budget keeps requests well below that, so that
+    /// they cannot cause an index to be abandoned.
+    pub fn exhausted_bytes(&self) -> u64 {
+        self.limit_bytes() - self.top_bytes() / 16 * 7
     }
 
     /// Notes how much is in use now. Returns whether memory is short.
@@ -601,6 +615,17 @@ mod tests {
         drop(response);
         assert_eq!(memory.budget().held_bytes(), 0);
         assert!(Arc::new(Memory::unlimited()).request().add(1 << 60));
+    }
+
+    #[test]
+    fn a_request_cannot_exhaust_the_memory_of_a_nearly_full_node() {
+        for (short_percent, used_mib) in [(90, 700), (90, 890), (50, 700), (95, 940)] {
+            let memory = Memory::new(1_000 << 20, short_percent);
+            memory.record(used_mib << 20);
+            let room_mib = (memory.exhausted_bytes() >> 20) - used_mib;
+            let fits = |mib: u64| memory.budget().open().reserve(mib << 20).is_ok();
+            assert!(fits(room_mib - 20) && !fits(room_mib - 8), "{used_mib} MiB of {short_percent} %");
+        }
     }
 
     #[test]

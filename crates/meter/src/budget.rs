@@ -31,6 +31,8 @@ pub type Collector = fn() -> Option<u64>;
 #[derive(Debug, Default)]
 pub struct Budget {
     limit_bytes: AtomicU64,
+    /// Requests leave at least this much of the limit free.
+    margin_bytes: AtomicU64,
     /// The sum of all accounts.
     held_bytes: AtomicU64,
     /// The part of that which requests have allocated. The rest is reserved.
@@ -109,6 +111,11 @@ impl Budget {
         self.limit_bytes.store(limit_bytes, Relaxed);
     }
 
+    /// Makes requests leave this much of the limit free, if that is more than they would leave anyway.
+    pub fn set_margin(&self, margin_bytes: u64) {
+        self.margin_bytes.store(margin_bytes, Relaxed);
+    }
+
     /// Returns what all requests hold together.
     pub fn held_bytes(&self) -> u64 {
         self.held_bytes.load(Relaxed)
@@ -172,7 +179,8 @@ impl Budget {
 
     /// Returns the budget if everything else takes `other_bytes`.
     fn bytes_beside(&self, other_bytes: &AtomicU64) -> u64 {
-        (self.limit_bytes().saturating_sub(other_bytes.load(Relaxed)) / 8 * 7).max(BUDGET_BYTES_MIN)
+        let free_bytes = self.limit_bytes().saturating_sub(other_bytes.load(Relaxed));
+        (free_bytes / 8 * 7).min(free_bytes.saturating_sub(self.margin_bytes.load(Relaxed))).max(BUDGET_BYTES_MIN)
     }
 
     /// Notes that an account has changed its size.

@@ -62,13 +62,8 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
 
 /// Returns whether the process is close to its limit, even without what the allocator keeps for later.
 fn is_exhausted(memory: &Memory) -> bool {
-    let is_close = || {
-        // Requests return their memory, but they excuse little of it, because much of what they hold is only reserved.
-        let (least, without_requests) =
-            (memory.replica_bytes_max(), memory.short_bytes().saturating_add(memory.budget().held_bytes()));
-        let bytes_max = without_requests.clamp(least, least + memory.limit_bytes().saturating_sub(least) / 5);
-        Resident::now().is_some_and(|resident| !resident.is_total && resident.anonymous_bytes > bytes_max)
-    };
+    let is_close =
+        || Resident::now().is_some_and(|now| !now.is_total && now.anonymous_bytes > memory.exhausted_bytes());
     is_close() && {
         memory::trim();
         is_close()
