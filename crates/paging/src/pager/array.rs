@@ -46,6 +46,11 @@ impl Placement {
         spill.is_none_or(|spill| spill.try_take(bytes))
     }
 
+    /// Returns whether the index must not allocate about `bytes` more outside of its arrays, because the memory is exhausted.
+    pub fn forbids_growth(&self, bytes: usize) -> bool {
+        self.0.as_deref().and_then(|of| of.files.spill.as_ref()).is_some_and(|spill| spill.forbids_growth(bytes))
+    }
+
     /// For an arena with one writer.
     pub(crate) fn segments(&self) -> Segments {
         let of = self.0.as_deref();

@@ -92,6 +92,10 @@ pub(super) struct Dictionary {
     /// What the sets took when they were last visited, and how many slots were added to them or removed since.
     set_bytes: AtomicU64,
     changed_count: AtomicU64,
+    /// The number of additions to sets since the memory was last checked.
+    unchecked_count: usize,
+    /// Whether slots were left out because the memory was exhausted.
+    pub(super) is_incomplete: bool,
     len: usize,
 }
 
@@ -110,6 +114,8 @@ impl Dictionary {
             free_sets: Vec::new(),
             set_bytes: AtomicU64::new(0),
             changed_count: AtomicU64::new(0),
+            unchecked_count: 0,
+            is_incomplete: false,
             len: 0,
         }
     }
@@ -180,6 +186,9 @@ impl Dictionary {
     /// One slot, or several that ascend from above those that the value has.
     #[inline]
     fn add_slots(&mut self, number: u32, slots: &[u32]) {
+        if self.is_incomplete {
+            return;
+        }
         *self.changed_count.get_mut() += slots.len() as u64;
         match self.postings.get(number) {
             [set @ SET..=u32::MAX] => self.sets[(set ^ SET) as usize].extend(slots),
@@ -187,6 +196,7 @@ impl Dictionary {
                 if let Err(at) = few.binary_search(&slots[0]) {
                     self.postings.splice(number, at..at, slots);
                 }
+                return;
             }
             few => {
                 let at = self.free_sets.pop().unwrap_or(self.sets.len() as u32);
@@ -194,6 +204,18 @@ impl Dictionary {
                 self.sets[at as usize] = few.iter().chain(slots).collect();
                 self.postings.set(number, &[at | SET]);
             }
+        }
+        self.check_memory();
+    }
+
+    /// Sets cannot be spilled, and a single point can create a million of them, or make each of them double its capacity.
+    #[inline]
+    fn check_memory(&mut self) {
+        const CHECK_INTERVAL: usize = 1_024;
+        const BYTES_PER_ADDITION: usize = 512;
+        self.unchecked_count = (self.unchecked_count + 1) % CHECK_INTERVAL;
+        if self.unchecked_count == 0 {
+            self.is_incomplete = self.placement().forbids_growth(CHECK_INTERVAL * BYTES_PER_ADDITION);
         }
     }
 
@@ -345,7 +367,22 @@ impl Stored for Dictionary {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use quiver_paging::pager::{IndexFiles, Spill};
+
     use super::*;
+
+    #[test]
+    fn sets_stop_growing_within_a_point_if_the_memory_is_exhausted() {
+        let spill = Spill::new(Box::new(|| i64::MAX), 0).with_exhaustion(Box::new(|| true));
+        let files = IndexFiles { folder: std::env::temp_dir(), spill: Some(spill.into()) };
+        let mut dictionary = Dictionary::new(&Placement::of_field(&files, false));
+        let numbers: Vec<u32> = (0..10_000_u32).map(|value| dictionary.intern(&value.to_be_bytes())).collect();
+        for slot in 0..=FEW_MAX as u32 {
+            assert!(!dictionary.is_incomplete);
+            numbers.iter().for_each(|number| dictionary.add_slot(*number, slot));
+        }
+        assert!(dictionary.is_incomplete && dictionary.sets.len() <= 4_096, "{}", dictionary.sets.len());
+    }
 
     #[test]
     fn the_size_of_sets_follows_their_slots() {

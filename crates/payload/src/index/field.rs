@@ -738,6 +738,19 @@ impl FieldIndex {
         }
     }
 
+    /// Returns whether it has left out values because the memory was exhausted. Such an index must not be read or saved.
+    pub fn is_incomplete(&self) -> bool {
+        match &self.kind {
+            Kind::Keyword(lookup) => lookup.dictionary.is_incomplete,
+            Kind::Integer { lookup, .. } => lookup.as_ref().is_some_and(|lookup| lookup.dictionary.is_incomplete),
+            Kind::Float(_) | Kind::Datetime(_) => false,
+            Kind::Bool(lookup) => lookup.dictionary.is_incomplete,
+            Kind::Uuid(lookup) => lookup.dictionary.is_incomplete,
+            Kind::Geo(geo_index) => geo_index.lookup.dictionary.is_incomplete,
+            Kind::Text(words) => words.dictionary.is_incomplete,
+        }
+    }
+
     /// What it takes.
     pub fn usage(&self) -> Usage {
         let kind = match &self.kind {

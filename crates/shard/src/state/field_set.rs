@@ -100,6 +100,9 @@ impl Abandoned {
     const PAUSE_MAX: Duration = Duration::from_mins(10);
 
     pub(crate) fn of(index: &FieldIndex, lack: Lack) -> Abandoned {
+        if lack == Lack::Memory {
+            tracing::error!(field = %index.spec().path, "abandoning a payload index, because there is no memory for it");
+        }
         let settings = FieldSettings { kind: index.spec().kind.clone(), is_on_disk: index.is_on_disk() };
         Abandoned { spec: Arc::clone(index.spec()), settings, lack, since: Instant::now(), pause: Self::PAUSE_MIN }
     }
@@ -152,11 +155,7 @@ pub(crate) fn make_room_for_entries(files: &IndexFiles, entry_count: usize) {
 pub(crate) fn lacks_memory_for(files: &IndexFiles, spec: &FieldSpec, values: &FieldValues) -> bool {
     let bytes = values.entry_count() * BYTES_PER_ENTRY + values.text_bytes();
     let may_be_abandoned = bytes > 0 && !matches!(spec.kind, FieldIndexKind::Expiry(_));
-    let lacks_memory = may_be_abandoned && files.spill.as_ref().is_some_and(|spill| spill.forbids_growth(bytes));
-    if lacks_memory {
-        tracing::error!(field = %spec.path, "abandoning a payload index, because the memory is exhausted");
-    }
-    lacks_memory
+    may_be_abandoned && files.spill.as_ref().is_some_and(|spill| spill.forbids_growth(bytes))
 }
 
 /// A step of building an index.
@@ -174,10 +173,12 @@ impl FieldSet {
     pub(crate) fn new(
         present: RoaringBitmap,
         signatures: Signatures,
-        ready: Vec<FieldIndex>,
-        abandoned: Vec<Abandoned>,
+        mut ready: Vec<FieldIndex>,
+        mut abandoned: Vec<Abandoned>,
         capacity: Capacity,
     ) -> FieldSet {
+        let incomplete = ready.extract_if(.., |index| index.is_incomplete());
+        abandoned.extend(incomplete.map(|index| Abandoned::of(&index, Lack::Memory)));
         let ready = ready.into_iter().map(|index| (index.spec().path.clone(), index)).collect();
         let abandoned = abandoned.into_iter().map(|one| (one.spec.path.clone(), one)).collect();
         let (id_ranges, changed, building, automatic, texts, full) = Default::default();
@@ -369,6 +370,10 @@ impl FieldSet {
                         index.put(*slot, values);
                     }
                 }
+                if index.is_incomplete() {
+                    self.abandon(spec, Lack::Memory);
+                    break;
+                }
             }
         }
         self.update_full();
@@ -502,6 +507,9 @@ impl FieldSet {
                 return self.abandon(spec, Lack::Memory);
             }
             index.put(slot, values);
+            if index.is_incomplete() {
+                return self.abandon(spec, Lack::Memory);
+            }
             let fill = index.fill();
             if self.capacity.is_full(fill) || self.capacity.is_exhausted(fill) {
                 return self.abandon(spec, Lack::Rows);
