@@ -96,8 +96,8 @@ impl Memory {
         self.limit_bytes() / 100 * 100_u64.saturating_sub(self.short_percent).min(10)
     }
 
-    /// Returns how much may be in use before the process is about to be killed. The budget keeps requests well below that, so that
-    /// they cannot cause an index to be abandoned.
+    /// Returns how much may be in use before the process is about to be killed. While the node accepts writes, the budget keeps
+    /// requests below that, so that they cannot cause an index to be abandoned.
     pub fn exhausted_bytes(&self) -> u64 {
         self.limit_bytes() - self.top_bytes() / 16 * 7
     }
@@ -624,7 +624,7 @@ mod tests {
             memory.record(used_mib << 20);
             let room_mib = (memory.exhausted_bytes() >> 20) - used_mib;
             let fits = |mib: u64| memory.budget().open().reserve(mib << 20).is_ok();
-            assert!(fits(room_mib - 20) && !fits(room_mib - 8), "{used_mib} MiB of {short_percent} %");
+            assert!(fits(room_mib - 20) && !fits(room_mib - 5), "{used_mib} MiB of {short_percent} %");
         }
     }
 

@@ -31,7 +31,7 @@ pub type Collector = fn() -> Option<u64>;
 #[derive(Debug, Default)]
 pub struct Budget {
     limit_bytes: AtomicU64,
-    /// Requests leave at least this much of the limit free.
+    /// See [`Budget::set_margin`].
     margin_bytes: AtomicU64,
     /// The sum of all accounts.
     held_bytes: AtomicU64,
@@ -111,7 +111,7 @@ impl Budget {
         self.limit_bytes.store(limit_bytes, Relaxed);
     }
 
-    /// Makes requests leave this much of the limit free, if that is more than they would leave anyway.
+    /// Makes requests leave this much of the limit free, if that is more than they would leave anyway. They always get half of what is free.
     pub fn set_margin(&self, margin_bytes: u64) {
         self.margin_bytes.store(margin_bytes, Relaxed);
     }
@@ -180,7 +180,8 @@ impl Budget {
     /// Returns the budget if everything else takes `other_bytes`.
     fn bytes_beside(&self, other_bytes: &AtomicU64) -> u64 {
         let free_bytes = self.limit_bytes().saturating_sub(other_bytes.load(Relaxed));
-        (free_bytes / 8 * 7).min(free_bytes.saturating_sub(self.margin_bytes.load(Relaxed))).max(BUDGET_BYTES_MIN)
+        let beside_margin = free_bytes.saturating_sub(self.margin_bytes.load(Relaxed));
+        beside_margin.clamp(free_bytes / 8 * 4, free_bytes / 8 * 7).max(BUDGET_BYTES_MIN)
     }
 
     /// Notes that an account has changed its size.

@@ -329,6 +329,7 @@ forward! {
     /// Links the files of the newest checkpoint, if there is one, into `image`. It returns what [`Shard::linked_checkpoint`] does.
     fn export_checkpoint(image: &std::path::Path) -> io::Result<Option<u64>>;
     /// Frees the memory of vectors that were evicted. It returns whether more or less memory has left work for index threads.
+    /// Call it once a second.
     fn follow_memory() -> bool;
     /// Returns the number of vectors that are waiting to be loaded into memory.
     fn unloaded_vector_count() -> usize;

@@ -56,9 +56,12 @@ impl Maintenance {
         }
     }
 
-    /// The index may never fit, so an attempt ends before the node would refuse writes because of it.
+    /// The index may never fit, so an attempt ends before the node would refuse writes because of it. Requests do not count,
+    /// because they return their memory.
     fn has_memory_for_retry(&self) -> bool {
-        let has_room = |memory: &Memory| memory.used_bytes() < memory.short_bytes() / 100 * 99;
+        let has_room = |memory: &Memory| {
+            memory.used_bytes().saturating_sub(memory.budget().held_bytes()) < memory.short_bytes() / 100 * 99
+        };
         self.state.settings.load().memory.as_deref().is_none_or(has_room)
     }
 

@@ -75,6 +75,9 @@ impl Maintenance {
     }
 
     pub(crate) fn follow_memory(&self) -> bool {
+        if let Some(fields) = self.state.fields.try_read() {
+            fields.count_second();
+        }
         let has_work = |index: &&Arc<DenseIndex>| index.settle_cache() || index.do_searches_need_sweep();
         self.state.all_columns().iter().filter_map(Column::dense).filter(has_work).count() > 0
             || self.may_convert()

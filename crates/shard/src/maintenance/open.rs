@@ -420,7 +420,8 @@ impl<'a> Opening<'a> {
     fn abandon_exhausted(&mut self, too_large: &[Path]) {
         let exhausted = self.fields.extract_if(.., |field| self.capacity.is_exhausted(field.index().fill()));
         self.abandoned.extend(exhausted.map(|field| Abandoned::of(field.index(), Lack::Rows)));
-        let too_large = self.fields.extract_if(.., |field| too_large.contains(&field.spec().path));
+        let too_large =
+            self.fields.extract_if(.., |field| field.index().is_incomplete() || too_large.contains(&field.spec().path));
         self.abandoned.extend(too_large.map(|field| Abandoned::of(field.index(), Lack::Memory)));
     }
 }

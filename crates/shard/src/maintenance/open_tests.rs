@@ -468,19 +468,15 @@ fn an_index_that_grows_while_the_memory_is_exhausted_is_abandoned_until_there_is
     assert!(shard.spellings(&["color".parse().unwrap()], &[("colr".to_owned(), 1)], None, &Stop::new()).is_err());
     drop(shard);
     let shard = saved.open();
-    let retry = || {
-        let began = std::time::Instant::now();
-        while !shard.follow_memory() {
-            assert!(began.elapsed().as_secs() < 60, "the index is not built again");
-            std::thread::sleep(std::time::Duration::from_millis(50));
-        }
+    let retry = |pause_s: usize| {
+        assert_eq!((1..10).find(|_| shard.follow_memory()), Some(pause_s));
         check(&shard, true);
         while shard.index_work(1_000) > 0 {}
     };
-    retry();
+    retry(1);
     check(&shard, true);
     is_exhausted.store(false, Ordering::Relaxed);
-    retry();
+    retry(2);
     check(&shard, false);
     assert_eq!(shard.fields()[&"color".parse().unwrap()].point_count, POINTS);
     shard.validate().unwrap();

@@ -37,23 +37,23 @@ impl Reader {
         corpus: Option<&Filter>,
         stop: &Stop,
     ) -> Result<Vec<Spellings>, ReadError> {
-        keys.iter().try_for_each(|key| self.state.fields.read().check_not_abandoned(key))?;
         let pin = self.state.slots.pin();
         let within = corpus.map(|corpus| self.cached_matching_slots(&pin, corpus, stop)).transpose()?;
         let within: Option<RoaringBitmap> = within.map(|slots| slots.iter().map(|slot| slot.0).collect());
         let with_edits = |word: &str, edits: usize| {
             let (fields, mut all) = (self.state.fields.read(), Spellings::default());
+            keys.iter().try_for_each(|key| fields.check_not_abandoned(key))?;
             for counts in keys.iter().filter_map(|key| fields.index(key)?.similar_tokens(word, edits, within.as_ref()))
             {
                 all.add(Spellings { edits, counts: counts.into_iter().collect() });
             }
-            Some(all).filter(|all| !all.counts.is_empty())
+            Ok::<_, ReadError>(Some(all).filter(|all| !all.counts.is_empty()))
         };
         let nearest = |(word, edits_max): &(String, usize)| {
             stop.poll()?;
-            Ok((usize::from(*edits_max < 2)..=2.min(*edits_max))
-                .find_map(|edits| with_edits(word, edits))
-                .unwrap_or_default())
+            (usize::from(*edits_max < 2)..=2.min(*edits_max))
+                .find_map(|edits| with_edits(word, edits).transpose())
+                .unwrap_or_else(|| Ok(Spellings::default()))
         };
         words.iter().map(nearest).collect()
     }

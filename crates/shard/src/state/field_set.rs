@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use arc_swap::ArcSwapOption;
 use quiver_model::collection::Expiry;
@@ -90,22 +90,25 @@ pub(crate) struct Abandoned {
     spec: Arc<FieldSpec>,
     settings: FieldSettings,
     lack: Lack,
-    since: Instant,
-    /// It is not built again for this long. The pause doubles with each attempt, because the index may never fit.
-    pause: Duration,
+    /// It is not built again for this many seconds. The pause doubles with each attempt, because the index may never fit.
+    pause_s: u32,
+    waited_s: AtomicU32,
 }
 
 impl Abandoned {
-    const PAUSE_MIN: Duration = Duration::from_secs(1);
-    const PAUSE_MAX: Duration = Duration::from_mins(10);
+    const PAUSE_MAX_S: u32 = 600;
 
     pub(crate) fn of(index: &FieldIndex, lack: Lack) -> Abandoned {
         if lack == Lack::Memory {
             tracing::error!(field = %index.spec().path, "abandoning a payload index, because there is no memory for it");
         }
         let settings = FieldSettings { kind: index.spec().kind.clone(), is_on_disk: index.is_on_disk() };
-        Abandoned { spec: Arc::clone(index.spec()), settings, lack, since: Instant::now(), pause: Self::PAUSE_MIN }
+        Abandoned { spec: Arc::clone(index.spec()), settings, lack, pause_s: 1, waited_s: AtomicU32::new(0) }
     }
+}
+
+fn abandoned_error(path: &Path) -> ReadError {
+    StorageError::Failed { path: "index".into(), what: Full::Field(path.clone()).to_string() }.into()
 }
 
 /// An index that does not have all points yet.
@@ -215,17 +218,25 @@ impl FieldSet {
         self.abandoned.contains_key(path)
     }
 
+    /// Fails if the field has no complete index because that was abandoned.
     pub(crate) fn check_not_abandoned(&self, path: &Path) -> Result<(), ReadError> {
-        if !self.is_abandoned(path) {
-            return Ok(());
+        if self.is_abandoned(path) && !self.ready.contains_key(path) {
+            return Err(abandoned_error(path));
         }
-        Err(StorageError::Failed { path: "index".into(), what: Full::Field(path.clone()).to_string() }.into())
+        Ok(())
     }
 
     /// Returns an index that was abandoned for lack of memory, and whose pause is over. They are built one at a time.
     fn due_for_retry(&self) -> Option<&Abandoned> {
-        let is_due = |one: &&Abandoned| one.lack == Lack::Memory && one.since.elapsed() >= one.pause;
+        let is_due = |one: &&Abandoned| one.lack == Lack::Memory && one.waited_s.load(Ordering::Relaxed) >= one.pause_s;
         self.abandoned.values().find(is_due).filter(|_| self.building.is_empty())
+    }
+
+    /// Tells the abandoned indexes that a second has passed.
+    pub(crate) fn count_second(&self) {
+        for one in self.abandoned.values() {
+            one.waited_s.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn is_retry_due(&self) -> bool {
@@ -284,7 +295,9 @@ impl FieldSet {
         if let Some(answer) = self.ready.get(path).and_then(&read) {
             return Ok(answer);
         }
-        self.check_not_abandoned(path)?;
+        if self.is_abandoned(path) {
+            return Err(abandoned_error(path));
+        }
         let will_answer = self.building.get(path).is_some_and(|building| read(&building.index).is_some());
         let key = path.clone();
         Err(if will_answer { ReadError::FieldBuilding { key } } else { missing(key) })
@@ -409,7 +422,7 @@ impl FieldSet {
         } else if let Some((_, built)) = self.building.extract_if(path..=path, |_, one| has_spec(&one.index)).next() {
             let mut abandoned = Abandoned::of(&built.index, lack);
             if let Some(earlier) = self.abandoned.get(path) {
-                abandoned.pause = (2 * earlier.pause).min(Abandoned::PAUSE_MAX);
+                abandoned.pause_s = (2 * earlier.pause_s).min(Abandoned::PAUSE_MAX_S);
             }
             self.abandoned.insert(path.clone(), abandoned);
         }
