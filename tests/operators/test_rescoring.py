@@ -153,13 +153,15 @@ def test_remote_shards_with_batches_and_prefetches(site):
     batch_hits = batch({})
     # A start reads some vectors in the background.
     eventually(lambda: total_reads(nodes) == (time.sleep(2) or total_reads(nodes)))
-    for with_payload in (False, True):
-        assert_below(nodes, reads(nodes, "c", count=8, with_payload=with_payload), separate_reads / 2)
-
-    assert batch_hits == batch(SEPARATELY)
-    for (one, query), found in zip(asked, hits, strict=True):
-        assert found == assert_same_results(one, "c", query, with_payload=True)
-        assert_exact_scores(found, query)
+    try:
+        for with_payload in (False, True):
+            assert_below(nodes, reads(nodes, "c", count=8, with_payload=with_payload), separate_reads / 2)
+    finally:
+        # The results must be right even if the comparison of reads is skipped.
+        assert batch_hits == batch(SEPARATELY)
+        for (one, query), found in zip(asked, hits, strict=True):
+            assert found == assert_same_results(one, "c", query, with_payload=True)
+            assert_exact_scores(found, query)
 
 
 def test_a_tenant_ranks_the_prefetched_points_of_all_shards(site):
