@@ -58,8 +58,17 @@ class Collection:
     def set_indexing(self, is_on):
         call(self.node, "PATCH", self.path, {"optimizers_config": {"indexing_threshold": 10_000 if is_on else 0}})
 
+    def backlog(self):
+        """Returns zero once the index is complete."""
+        info = self.info()
+        return info["update_queue"]["length"] + (info["status"] != "green")
+
     def wait_for_index(self):
-        eventually(lambda: (info := self.info())["status"] == "green" and info["update_queue"]["length"] == 0)
+        """Waits for as long as the index makes progress, because that takes minutes on a busy machine."""
+        least = self.backlog()
+        while least:
+            eventually(lambda least=least: self.backlog() < least)
+            least = min(least - 1, self.backlog())
 
     def request(self, vector, limit=1, **params):
         return {"query": vector, "using": "dense", "limit": limit, "params": {"hnsw_ef": EF} | params}
