@@ -54,16 +54,17 @@ pub(crate) fn note_freed(bytes: usize) {
     COUNTS.with(|counts| counts.freed.set(counts.freed.get().wrapping_add(bytes)));
 }
 
+// A development build does not inline these methods, because the program's crate would compile them without optimization.
 // SAFETY: A block is either the system allocator's or a mapping of its own, and it is freed in the way in which it was allocated.
 unsafe impl GlobalAlloc for CountingAllocator {
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note_allocated(block_bytes(layout.size()));
         // SAFETY: The caller meets the same conditions.
         unsafe { if layout.size() < LARGE_BYTES { System.alloc(layout) } else { alloc_large(layout, System::alloc) } }
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note_allocated(block_bytes(layout.size()));
         // SAFETY: The caller meets the same conditions.
@@ -75,7 +76,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         }
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         note_freed(block_bytes(layout.size()));
         // SAFETY: The caller meets the same conditions.
@@ -84,7 +85,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         }
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         note_allocated(block_bytes(new_size));
         note_freed(block_bytes(layout.size()));
