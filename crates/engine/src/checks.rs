@@ -133,22 +133,20 @@ impl WritePlan {
         plan.checked()
     }
 
-    /// Plans an upsert of distinct points whose payloads stay text. The filter must be small and have no text conditions.
+    /// Plans an upsert of distinct points that were read from this collection, and leaves their vectors and payloads unchanged.
+    /// The filter must be small and have no text conditions.
     pub fn of_stored(
         config: &CollectionConfig,
         shard_count: usize,
         mut points: Vec<StoredPoint>,
         (mode, update_filter): (UpsertMode, Option<Filter>),
     ) -> Result<WritePlan, Error> {
-        check_each(config, points.iter_mut().map(|point| (point.id.clone(), &mut point.vectors)))?;
-        let encode = |points: Vec<StoredPoint>| {
-            let count = pieces(points.iter().map(StoredPoint::bytes).sum(), points.len(), None);
-            let entries = split(points, count).into_iter();
-            entries.map(|points| Bytes::from(encode_stored_upsert(&points, mode, update_filter.as_ref()))).collect()
-        };
-        let shards = by_shard(points, shard_count, |point| &point.id).into_iter();
-        let commands = shards.map(|(shard, points)| (shard, encode(points))).collect();
-        WritePlan { commands, ..WritePlan::default() }.checked()
+        points.iter_mut().for_each(|point| name_for_log(config, &mut point.vectors));
+        let mut plan = WritePlan::default();
+        for (shard, points) in by_shard(points, shard_count, |point| &point.id) {
+            push_stored(plan.commands.entry(shard).or_default(), (points, mode), update_filter.as_ref());
+        }
+        plan.checked()
     }
 
     fn checked(self) -> Result<WritePlan, Error> {
@@ -369,6 +367,14 @@ fn push_upserts(
         count => {
             split(points, count).into_iter().for_each(|points| push_upserts(commands, texts, (points, mode), filter))
         }
+    }
+}
+
+/// This does the same as [`push_upserts`] for points whose payloads are text.
+fn push_stored(commands: &mut Vec<Bytes>, (points, mode): (Vec<StoredPoint>, UpsertMode), filter: Option<&Filter>) {
+    match pieces(points.iter().map(StoredPoint::bytes).sum(), points.len(), None) {
+        1 => commands.push(Bytes::from(encode_stored_upsert(&points, mode, filter))),
+        count => split(points, count).into_iter().for_each(|points| push_stored(commands, (points, mode), filter)),
     }
 }
 

@@ -44,6 +44,19 @@ fn points_of(op: &PointOp) -> &[Point] {
 }
 
 #[test]
+fn stored_points_of_uneven_sizes_are_copied_unchanged_in_bounded_entries() {
+    // The length of this vector is not quite one, because it was rounded to half precision.
+    let mut points: Vec<Point> = (0..8).map(|id| point(id, &[("", &[0.600_097_66, 0.799_804_7])])).collect();
+    for point in &mut points[..4] {
+        point.payload = serde_json::from_value(json!({"text": "x".repeat(ENTRY_BYTES_MAX / 3)})).unwrap();
+    }
+    let (config, stored) = (vectors(&[("", 2, Metric::Cosine)]), points.iter().cloned().map(StoredPoint::from));
+    let plan = WritePlan::of_stored(&config, 1, stored.collect(), (UpsertMode::Upsert, None)).unwrap();
+    assert!(plan.commands[&0].iter().all(|command| command.len() <= ENTRY_BYTES_MAX));
+    assert!(ops(&plan).iter().flat_map(|(_, op)| points_of(op)).eq(&points));
+}
+
+#[test]
 fn an_entry_has_only_the_text_indexes_that_its_filter_may_use() {
     let mut config = vectors(&[]);
     let kind = FieldIndexKind::Text(TextParams::default());
