@@ -22,6 +22,12 @@ const RELEASE_PERCENT: u64 = 2;
 /// memtables of the databases.
 const INDEX_PERCENT: u64 = 90;
 
+/// The headroom is divided into this many parts. The budget leaves the first number of them free, and the memory is exhausted if only
+/// the second number is. The difference is for what a request allocates before it is refused.
+const HEADROOM_PARTS: u64 = 16;
+const PARTS_LEFT_BY_REQUESTS: u64 = 10;
+const PARTS_LEFT_IF_EXHAUSTED: u64 = 7;
+
 /// A request reserves this many times its size. A write is going to be copied for the log and the store, outside of its request.
 const REQUEST_COPIES: u64 = 3;
 /// The points of a response reserve this many times their size, because encoding them cannot be interrupted.
@@ -88,18 +94,18 @@ impl Memory {
     /// Changes that, as when a container is resized. What was sized by [`Memory::part`] before stays as it is.
     pub fn set_limit(&self, limit_bytes: u64) {
         self.budget.set_limit(limit_bytes);
-        self.budget.set_margin(self.top_bytes() / 16 * 10);
+        self.budget.set_margin(self.headroom_bytes() / HEADROOM_PARTS * PARTS_LEFT_BY_REQUESTS);
     }
 
     /// Returns the last tenth of the limit, or what is above the threshold for writes if that is less.
-    fn top_bytes(&self) -> u64 {
+    fn headroom_bytes(&self) -> u64 {
         self.limit_bytes() / 100 * 100_u64.saturating_sub(self.short_percent).min(10)
     }
 
     /// Returns how much may be in use before the process is about to be killed. While the node accepts writes, the budget keeps
     /// requests below that, so that they cannot cause an index to be abandoned.
     pub fn exhausted_bytes(&self) -> u64 {
-        self.limit_bytes() - self.top_bytes() / 16 * 7
+        self.limit_bytes() - self.headroom_bytes() / HEADROOM_PARTS * PARTS_LEFT_IF_EXHAUSTED
     }
 
     /// Notes how much is in use now. Returns whether memory is short.

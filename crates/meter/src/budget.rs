@@ -121,6 +121,11 @@ impl Budget {
         self.held_bytes.load(Relaxed)
     }
 
+    /// Returns the part of [`Budget::held_bytes`] that is allocated, and not only reserved.
+    pub fn measured_bytes(&self) -> u64 {
+        self.measured_bytes.load(Relaxed)
+    }
+
     /// Returns the sum of all allocations of the requests that have ended.
     pub fn allocated_bytes(&self) -> u64 {
         self.allocated_bytes.load(Relaxed)
@@ -150,7 +155,7 @@ impl Budget {
         self.resting_bytes.store(resting, Relaxed);
         // Requests also hold pages that they have not touched yet, and these make `other` too small.
         self.other_bytes.store(other.max(resting), Relaxed);
-        let other_max = used_bytes.saturating_sub(self.measured_bytes.load(Relaxed));
+        let other_max = used_bytes.saturating_sub(self.measured_bytes());
         self.hidden_bytes.store(other_max.saturating_sub(other.max(resting)), Relaxed);
     }
 

@@ -60,7 +60,7 @@ impl Maintenance {
     /// because they return their memory.
     fn has_memory_for_retry(&self) -> bool {
         let has_room = |memory: &Memory| {
-            memory.used_bytes().saturating_sub(memory.budget().held_bytes()) < memory.short_bytes() / 100 * 99
+            memory.used_bytes().saturating_sub(memory.budget().measured_bytes()) < memory.short_bytes() / 100 * 99
         };
         self.state.settings.load().memory.as_deref().is_none_or(has_room)
     }
