@@ -31,6 +31,13 @@ def eventually(attempt):
         time.sleep(0.1)
 
 
+def wait_for_zero(backlog):
+    """Waits until `backlog` returns zero, for as long as it gets smaller. Indexing may take minutes on a busy machine."""
+    least = float("inf")
+    while least:
+        (least,) = eventually(lambda least=least: [now] if (now := backlog()) < least else None)
+
+
 class Node(Server):
     """A standalone server, until `connect_nodes` makes it a node of a cluster."""
 

@@ -4,7 +4,7 @@ import contextlib
 import json
 
 import numpy as np
-from deployment import WAIT_S, eventually
+from deployment import WAIT_S, wait_for_zero
 from rest_calls import call
 
 HEALED = "quiver_index_healed_points_total"
@@ -58,17 +58,8 @@ class Collection:
     def set_indexing(self, is_on):
         call(self.node, "PATCH", self.path, {"optimizers_config": {"indexing_threshold": 10_000 if is_on else 0}})
 
-    def backlog(self):
-        """Returns zero once the index is complete."""
-        info = self.info()
-        return info["update_queue"]["length"] + (info["status"] != "green")
-
     def wait_for_index(self):
-        """Waits for as long as the index makes progress, because that takes minutes on a busy machine."""
-        least = self.backlog()
-        while least:
-            eventually(lambda least=least: self.backlog() < least)
-            least = min(least - 1, self.backlog())
+        wait_for_zero(lambda: (info := self.info())["update_queue"]["length"] + (info["status"] != "green"))
 
     def request(self, vector, limit=1, **params):
         return {"query": vector, "using": "dense", "limit": limit, "params": {"hnsw_ef": EF} | params}

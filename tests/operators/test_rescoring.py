@@ -9,7 +9,7 @@ import time
 import jwt
 import numpy as np
 import pytest
-from deployment import eventually, start, stop
+from deployment import eventually, start, stop, wait_for_zero
 from rest_calls import call
 
 COUNT, DIM = 4_800, 32
@@ -39,11 +39,11 @@ def write(node, name, ids, vectors, key=None, payload=lambda n: {"even": n % 2 =
 def fill(node, name, vectors=VECTORS, **options):
     write(node, name, range(len(vectors)), vectors, **options)
 
-    def is_indexed():
+    def backlog():
         info = call(node, "GET", f"/collections/{name}")
-        return info["status"] == "green" and info["indexed_vectors_count"] == info["points_count"]
+        return abs(info["points_count"] - info["indexed_vectors_count"]) + (info["status"] != "green")
 
-    eventually(is_indexed)
+    wait_for_zero(backlog)
 
 
 def search(node, name, query, **options):
