@@ -21,7 +21,7 @@ use roaring::RoaringBitmap;
 use super::Reader;
 use super::explain::note_filter;
 use super::plan::SCANNED_PER_LOOKUP;
-use super::search::Nearest;
+use super::search::{Nearest, Needs};
 use crate::ReadError;
 use crate::state::with_scratch;
 
@@ -196,8 +196,7 @@ impl CandidateSearch<'_> {
     pub(super) fn run(
         &self,
         lazy: &LazyFilter,
-        query: &Vector,
-        params: &SearchParams<'_>,
+        (query, params, needs): (&Vector, &SearchParams<'_>, Needs<'_>),
     ) -> Result<Option<SlotHits>, ReadError> {
         let CandidateSearch { reader, filter, stop, .. } = *self;
         match lazy {
@@ -213,7 +212,8 @@ impl CandidateSearch<'_> {
                     }
                     slots
                 };
-                self.widen((query, params), first..=last, Some(Wanted { keep: &keep, count: params.k }), &mut |hits| {
+                let wanted = Wanted { keep: &keep, count: params.k };
+                self.widen((query, params, needs), first..=last, Some(wanted), &mut |hits| {
                     let matches = keep(hits.iter().map(|(slot, _)| *slot).collect());
                     failure.take().map_or_else(|| Ok(matches.iter().map(|slot| slot.0).collect()), Err)
                 })
@@ -229,7 +229,7 @@ impl CandidateSearch<'_> {
                 let texts = reader.state.text_fields();
                 let condition = CompiledFilter::with_texts(filter, &texts).until(stop);
                 let (mut tested, mut passed) = (RoaringBitmap::new(), RoaringBitmap::new());
-                let mut found = self.widen((query, params), first..=last, None, &mut |mut hits| {
+                let mut found = self.widen((query, params, needs), first..=last, None, &mut |mut hits| {
                     let mut matching = RoaringBitmap::new();
                     // It reads no more payloads at a time than hits are missing.
                     while let Some(next @ [_, ..]) =
@@ -269,7 +269,7 @@ impl CandidateSearch<'_> {
     /// `wanted` is given if testing a slot costs less than reading its vector.
     fn widen(
         &self,
-        (query, params): (&Vector, &SearchParams<'_>),
+        (query, params, needs): (&Vector, &SearchParams<'_>, Needs<'_>),
         counts: RangeInclusive<usize>,
         wanted: Option<Wanted<'_>>,
         matching: Matching<'_>,
@@ -278,8 +278,11 @@ impl CandidateSearch<'_> {
         let (mut count, mut cost) = ((*counts.start()).max(1), Cost::default());
         while count <= *counts.end() {
             let wider = SearchParams { k: count, ..*params };
-            let mut found = with_scratch(|scratch| match (column.dense_for(query), wanted) {
-                (Some((index, query)), Some(wanted)) => {
+            let mut found = with_scratch(|scratch| match (column.dense_for(query), needs, wanted) {
+                (Some((index, query)), Needs::Only(is_near), _) => {
+                    index.search_while((pin, scratch), query, &wider, (is_near, wanted), stop)
+                }
+                (Some((index, query)), _, Some(wanted)) => {
                     index.search_for_some((pin, scratch), query, &wider, wanted, stop)
                 }
                 _ => column.search(pin, scratch, query, &wider, stop),

@@ -88,7 +88,7 @@ pub enum Needs<'a> {
     All,
     /// [`Searched::Estimated`] will do, if that saves reads.
     Estimates,
-    /// It discards the hits whose distances fail this test.
+    /// It discards the hits whose distances fail this test, which must pass everything below some distance.
     Only(&'a dyn Fn(f32) -> bool),
 }
 
@@ -262,13 +262,15 @@ impl Reader {
             let found = match (&plan.lazy, plan.rest.as_deref()) {
                 (Some(lazy), Some(filter)) => {
                     let search = CandidateSearch { reader: self, column: &column, pin: &pin, filter, stop };
-                    search.run(lazy, query.vector, &params)?
+                    search.run(lazy, (query.vector, &params, needs))?
                 }
                 _ if can_batch_on_gpu(&column, query.vector, &params) => {
                     Some(self.search_batched(&column, &pin, query.vector, &params, stop)?)
                 }
                 _ if let (Needs::Only(is_near), Some((index, vector))) = (needs, column.dense_for(query.vector)) => {
-                    Some(with_scratch(|scratch| index.search_while((&pin, scratch), vector, &params, is_near, stop))?)
+                    Some(with_scratch(|scratch| {
+                        index.search_while((&pin, scratch), vector, &params, (is_near, None), stop)
+                    })?)
                 }
                 _ if let (Needs::Estimates, Some((index, vector))) = (needs, column.dense_for(query.vector)) => {
                     let (found, slots) =

@@ -26,23 +26,31 @@ pub struct Wanted<'a> {
 #[derive(Clone, Copy)]
 pub(super) enum Rescoring<'a> {
     All,
-    Only(Wanted<'a>),
-    /// Those whose distances may pass this test.
-    While(&'a dyn Fn(f32) -> bool),
+    /// Those that are wanted, and whose distances may pass the test.
+    Only {
+        wanted: Option<Wanted<'a>>,
+        is_near: Option<&'a dyn Fn(f32) -> bool>,
+    },
     /// None. They are listed in [`Scratch::deferred`].
     Deferred,
 }
 
 impl<'a> Rescoring<'a> {
     pub(super) fn unwanted(self) -> Option<Unwanted<'a>> {
-        let has_unwanted = matches!(self, Rescoring::Only(_) | Rescoring::While(_));
+        let has_unwanted = matches!(self, Rescoring::Only { .. });
         has_unwanted.then(|| Unwanted { rescoring: self, last_tested: None, slots: Vec::new(), skipped: Vec::new() })
+    }
+
+    /// Returns whether the caller has no use for a hit that is at least this far away.
+    #[inline]
+    pub(super) fn is_too_far(self, distance: f32) -> bool {
+        matches!(self, Rescoring::Only { is_near: Some(is_near), .. } if distance.is_finite() && !is_near(distance))
     }
 
     /// Returns whether the caller has no use for hits after these. That never follows from a test of distances, because a wider search finds
     /// nearer hits that were missed.
     pub(super) fn has_enough(self, ranked: &[Candidate]) -> bool {
-        let Rescoring::Only(Wanted { keep, count }) = self else { return false };
+        let Rescoring::Only { wanted: Some(Wanted { keep, count }), .. } = self else { return false };
         ranked.len() >= count && keep(ranked.iter().copied().map(Candidate::slot).collect()).len() >= count
     }
 }
@@ -60,9 +68,9 @@ impl Unwanted<'_> {
     /// The candidate must be the one that was last taken from the pool. Its estimated distance may be too large by `error_max`.
     pub(super) fn contains(&mut self, candidate: Candidate, error_max: f32, pool: &Pool) -> bool {
         let is_unwanted = match self.rescoring {
-            Rescoring::Only(wanted) => self.is_left_out(wanted, candidate, pool),
-            Rescoring::While(is_near) => error_max.is_finite() && !is_near(candidate.distance() - error_max),
-            Rescoring::All | Rescoring::Deferred => false,
+            rescoring if rescoring.is_too_far(candidate.distance() - error_max) => true,
+            Rescoring::Only { wanted: Some(wanted), .. } => self.is_left_out(wanted, candidate, pool),
+            _ => false,
         };
         self.skipped.extend(is_unwanted.then_some(candidate));
         is_unwanted
@@ -97,20 +105,25 @@ impl DenseIndex {
         wanted: Wanted<'_>,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
-        let rescoring = if self.can_skip_reads(params) { Rescoring::Only(wanted) } else { Rescoring::All };
+        let only = Rescoring::Only { wanted: Some(wanted), is_near: None };
+        let rescoring = if self.can_skip_reads(params) { only } else { Rescoring::All };
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
     }
 
-    /// Like [`DenseIndex::search`], but only the hits whose distances pass `is_near` are sure to have exact ones.
+    /// Like [`DenseIndex::search`] or [`DenseIndex::search_for_some`], but the hits whose distances fail `is_near` may be missing or
+    /// have estimates. A distance that is smaller than one that passes must pass too, even if it is negative.
     pub fn search_while(
         &self,
         (pin, scratch): (&Pin<'_>, &mut Scratch),
         query: &[f32],
         params: &SearchParams<'_>,
-        is_near: &dyn Fn(f32) -> bool,
+        (is_near, wanted): (&dyn Fn(f32) -> bool, Option<Wanted<'_>>),
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
-        let rescoring = if self.can_skip_reads(params) { Rescoring::While(is_near) } else { Rescoring::All };
+        let only = Rescoring::Only { wanted: wanted.filter(|_| self.can_skip_reads(params)), is_near: Some(is_near) };
+        // Even single bits rule out what is far beyond a threshold, and oversampling would only add such candidates.
+        let has_estimates = self.rows.codes().is_some() && params.codes.rescores && !params.codes.is_ignored;
+        let rescoring = if self.is_evicted() && has_estimates { only } else { Rescoring::All };
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
     }
 

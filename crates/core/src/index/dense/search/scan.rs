@@ -111,7 +111,7 @@ impl<R: Rows> Search<'_, R> {
     }
 
     /// Finds the nearest of the eligible, encoded slots in the range that were not visited: compares the vectors that may be among them by
-    /// the lower bounds of `bounds`.
+    /// the lower bounds of `bounds`. It leaves out those that are certainly too far for the caller.
     fn scan_bounds(
         &self,
         bounds: R::Query<'_>,
@@ -171,10 +171,11 @@ impl<R: Rows> Search<'_, R> {
         // Finding the worst distance of many costs as much as comparing many.
         let near_max = if is_sorted { SORTED_MAX } else { BATCH }.max(self.params.k);
         let mut max = bound_max(&mut scratch.nearest);
+        let is_too_far = |bound: f32| self.rescoring.is_too_far(bound - bound.abs() * rounding);
         self.score_quantized(bounds, range, scratch, cost, |nearest, slots, bounds| {
             for (slot, bound) in slots.iter().zip(bounds) {
                 // Infinity means that there is no bound.
-                if *bound <= max || *bound == f32::INFINITY {
+                if (*bound <= max || *bound == f32::INFINITY) && !is_too_far(*bound) {
                     near.push((if *bound == f32::INFINITY { f32::NEG_INFINITY } else { *bound }, *slot));
                     if near.len() >= near_max {
                         max = compare(nearest, &mut near);
