@@ -10,7 +10,7 @@ import pytest
 from deployment import WAIT_S, eventually, start, stop
 from graphs import vectors
 from rest_calls import call
-from test_rescoring import fill, search
+from test_rescoring import fill, search, write
 
 COUNT = 12_000
 ROWS = vectors(COUNT, 1)
@@ -52,18 +52,39 @@ def test_ties_take_at_most_one_pass(site, distance):
     assert 0 < reads <= COUNT + 20
 
 
-def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshold(site):
-    node, query = create(site, ROWS), vectors(1, 2)[0]
-    best, usual = with_reads(node, lambda: search(node, "c", query, limit=100))
+def assert_few_reads_with_threshold(node, limit=10_000, **options):
+    """Twenty points pass the threshold. The search must cost about as much as one for a hundred."""
+    query = vectors(1, 2)[0]
+    best, usual = with_reads(node, lambda: search(node, "c", query, limit=100, **options))
     threshold = (best[19]["score"] + best[20]["score"]) / 2
-    hits, reads = with_reads(node, lambda: search(node, "c", query, limit=10_000, score_threshold=threshold))
-    assert hits == best[:20] and 0 < reads <= 1.5 * usual
+    hits, reads = with_reads(node, lambda: search(node, "c", query, limit=limit, score_threshold=threshold, **options))
+    assert hits == best[:20] and 0 < reads <= 1.5 * usual, (limit, options)
 
 
-def test_a_score_threshold_loses_no_hit_of_the_same_search_without_it(site):
+@pytest.mark.parametrize(("distance", "quantization"), [("Euclid", None), ("Dot", None), ("Euclid", {"binary": {}})], ids=str)
+def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshold(site, distance, quantization):
+    node = create(site, ROWS, distance, quantization_config=quantization)
+    assert_few_reads_with_threshold(node)
+    assert_few_reads_with_threshold(node, params={"quantization": {"oversampling": 2}})
+    # This filter has no index, and is tested on the nearest points only.
+    assert_few_reads_with_threshold(node, limit=300, filter={"must": {"key": "group", "range": {"lt": 4}}})
+
+
+def test_a_score_threshold_saves_reads_in_scans_too(site):
+    """First, most vectors are not indexed. Then the shard is below the default `full_scan_threshold`."""
+    node = create(site, ROWS[:2_000])
+    call(node, "PATCH", "/collections/c", {"optimizers_config": {"indexing_threshold": 0}})
+    write(node, "c", range(2_000, COUNT), ROWS[2_000:])
+    assert_few_reads_with_threshold(node)
+    call(node, "PATCH", "/collections/c", {"hnsw_config": {"full_scan_threshold": 10_000}})
+    assert_few_reads_with_threshold(node)
+
+
+@pytest.mark.parametrize("quantization", [None, {"binary": {}}], ids=str)
+def test_a_score_threshold_loses_no_hit_of_the_same_search_without_it(site, quantization):
     """Random vectors are hard to search, so many of the best hits are found late."""
     *rows, query = np.rint(np.random.default_rng(0).standard_normal((COUNT + 1, 128)) * 50).astype(int)
-    node = create(site, np.array(rows))
+    node = create(site, np.array(rows), quantization_config=quantization)
     best = sorted(search(node, "c", query, limit=2_000), key=lambda hit: hit["score"])
     hits = search(node, "c", query, limit=2_000, score_threshold=(best[29]["score"] + best[30]["score"]) / 2)
     assert hits == best[:30]
@@ -169,10 +190,13 @@ def test_later_rounds_rescore_few_of_the_many_points_that_could_fill_the_groups(
     vector = [{"small": [n]} | ({} if 5_000 <= n < 5_990 else {"large": [ROWS[n].tolist()]}) for n in range(6_000)]
     points = [{"id": n, "vector": vector[n], "payload": {key: group(n) for key, group in keys.items()}} for n in range(6_000)]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
-    for key in keys:
-        body = {"prefetch": {"query": [0], "using": "small"}, "query": [ROWS[7].tolist()], "using": "large", "group_by": key, "limit": 5}
+    reranked = {"prefetch": {"query": [0], "using": "small"}, "query": [ROWS[7].tolist()], "using": "large"}
+    formula_above = {"prefetch": reranked, "query": {"formula": "$score"}}
+    formula_below = reranked | {"prefetch": {"prefetch": reranked["prefetch"], "query": {"formula": {"neg": "$score"}}}}
+    for key, request in itertools.product(keys, [reranked, formula_above, formula_below]):
+        body = request | {"group_by": key, "limit": 5}
         found, reads = with_reads(node, lambda body=body: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
-        assert [len(group["hits"]) for group in found] == [3] * 5 and 0 < reads <= 400, key
+        assert [len(group["hits"]) for group in found] == [3] * 5 and 0 < reads <= 400, body
 
 
 def test_a_formula_of_a_later_round_gets_the_scores_of_all_prefetches(site):

@@ -34,6 +34,8 @@ struct Round<'a> {
     options: ReadOptions,
     /// It is `None` if every point is scored.
     missing: Option<&'a Missing<'a>>,
+    /// This many times the groups and hits that are needed are scored.
+    choice: usize,
 }
 
 impl Engine {
@@ -50,16 +52,14 @@ impl Engine {
         };
         let size = |groups: &[HitsOfGroup]| (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum::<usize>());
         let (mut groups, mut lists) = (Vec::new(), Lists::new());
-        // A formula needs a point's score from every prefetch that has found it, and reads no more than grouping does.
-        let (mut limits, mut choice) =
-            (PREFETCH_LIMITS.into_iter(), if has_formula(&level) { usize::MAX } else { GROWTH });
+        let (mut limits, mut choice) = (PREFETCH_LIMITS.into_iter(), GROWTH);
         limits.next().into_iter().for_each(|least| _ = widen_prefetches(&mut level, least));
         loop {
             if uses_ranks(&level) {
                 lists.clear();
             }
-            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping, choice));
-            let round = Round { engine: self, route, options, missing: missing.as_ref() };
+            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping));
+            let round = Round { engine: self, route, options, missing: missing.as_ref(), choice };
             let (hits, is_past_threshold) = round.run(&level, limit, &mut lists).await?;
             let mut keyed = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
             missing.iter().for_each(|missing| missing.leave_out_other_groups(&mut keyed));
@@ -72,7 +72,7 @@ impl Engine {
             if is_past_threshold || size(&groups).1 == grouping.hit_count() {
                 return Ok(groups);
             }
-            if Missing::new(&groups, grouping, choice).lacks_hits_of(&passed_over) {
+            if Missing::new(&groups, grouping).lacks_hits_of(&passed_over) {
                 // The chosen points have failed a threshold, or they lack the vector.
                 choice = choice.saturating_mul(GROWTH * GROWTH);
             } else if !limits.any(|least| widen_prefetches(&mut level, least)) {
@@ -99,12 +99,15 @@ impl<'a> Round<'a> {
             if level.prefetches.is_empty() {
                 return Ok((engine.run_level(route, &self.narrowed(level)?, page, options).await?, false));
             }
+            // A formula reads no more than grouping does. It needs a point's score from every prefetch that has found it.
+            let own = if matches!(level.core.ranking, Resolved::Formula(_)) { self.with_all_usable() } else { self };
+            let lower = if level.prefetches.len() > 1 { own } else { self };
             let below =
-                |prefetch: &'b Level| async move { self.run(prefetch, prefetch.core.limit, &mut Lists::new()).await };
+                |prefetch: &'b Level| async move { lower.run(prefetch, prefetch.core.limit, &mut Lists::new()).await };
             let new = try_join_all(level.prefetches.iter().map(below)).await?;
             found.resize_with(new.len(), Vec::new);
             found.iter_mut().zip(new).for_each(|(list, (new, _))| append_new(list, new));
-            let thinned = self.thinned(level, found).await?;
+            let thinned = own.thinned(level, found).await?;
             let lists = thinned.as_ref().unwrap_or(found);
             let hits = engine.rank(route, level, lists, page, options).await?;
             let worse_halves = lists.iter().flat_map(|list| &list[list.len() / 2..]);
@@ -112,6 +115,11 @@ impl<'a> Round<'a> {
                 rescores(level) && level.core.score_threshold.is_some() && have_many_failed(worse_halves, &hits);
             Ok((engine.with_prefetch_scores(route, level, hits, found)?, is_past))
         })
+    }
+
+    /// Returns a round that scores every point that the groups can use.
+    fn with_all_usable(self) -> Round<'a> {
+        Round { choice: usize::MAX, ..self }
     }
 
     /// Restricts a search to the points that the groups can use. Without an index, that would read the payloads of the whole collection.
@@ -132,7 +140,7 @@ impl<'a> Round<'a> {
         let mut thinned = Vec::with_capacity(lists.len());
         for (prefetch, list) in level.prefetches.iter().zip(lists) {
             let keyed = self.engine.keys_of(self.route, prefetch, list, missing.grouping, self.options).await?.hits;
-            thinned.push(missing.choose(&keyed)?);
+            thinned.push(missing.choose(&keyed, self.choice)?);
         }
         Ok(Some(thinned))
     }
@@ -141,10 +149,6 @@ impl<'a> Round<'a> {
 /// Whether a level gives each hit of its prefetches a new score that does not depend on the other hits.
 fn rescores(level: &Level) -> bool {
     matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
-}
-
-fn has_formula(level: &Level) -> bool {
-    matches!(level.core.ranking, Resolved::Formula(_)) || level.prefetches.iter().any(has_formula)
 }
 
 /// Whether the scores of a level may depend on which other points its prefetches have found.
@@ -192,14 +196,12 @@ struct Missing<'a> {
     new_count: usize,
     /// The hits that the groups have. They are scored again, so that all groups are in one order.
     kept: BTreeSet<PointId>,
-    /// This many times the groups and hits that are needed are scored.
-    choice: usize,
     /// The groups that could have used a point that was not scored.
     passed_over: Mutex<HashSet<GroupId>>,
 }
 
 impl<'a> Missing<'a> {
-    fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping, choice: usize) -> Missing<'a> {
+    fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping) -> Missing<'a> {
         let (full, short): (Vec<_>, Vec<_>) = groups.iter().partition(|(_, hits)| hits.len() == grouping.group_size);
         Missing {
             grouping,
@@ -207,7 +209,6 @@ impl<'a> Missing<'a> {
             full: full.into_iter().map(|(id, _)| id).collect(),
             short: short.into_iter().map(|(id, _)| id).collect(),
             new_count: grouping.group_count - groups.len(),
-            choice,
             passed_over: Mutex::default(),
         }
     }
@@ -222,9 +223,8 @@ impl<'a> Missing<'a> {
 
     /// Returns the hits of a prefetch that are worth scoring: as many usable ones as the first round scores, and after those only the first
     /// few of each short group and of the first few new groups.
-    fn choose(&self, hits: &Keyed) -> Result<Vec<ScoredHit>, Error> {
-        let [size_max, mut new_left] =
-            [self.grouping.group_size, self.new_count].map(|n| n.saturating_mul(self.choice));
+    fn choose(&self, hits: &Keyed, choice: usize) -> Result<Vec<ScoredHit>, Error> {
+        let [size_max, mut new_left] = [self.grouping.group_size, self.new_count].map(|n| n.saturating_mul(choice));
         let mut sizes: HashMap<&GroupId, usize> = self.short.iter().map(|id| (*id, 0)).collect();
         let (mut chosen, mut usable_count, mut passed_over) = (Vec::new(), 0, self.passed_over.lock());
         for (hit, own) in hits {
