@@ -24,6 +24,14 @@ const CONSOLE: &[u8] = include_bytes!(env!("QUIVER_CONSOLE"));
 #[global_allocator]
 static ALLOCATOR: quiver_meter::CountingAllocator = quiver_meter::CountingAllocator::new();
 
+/// Replaces C++'s `operator new`, through which RocksDB allocates.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+// SAFETY: C++ lets a program define this symbol, and this is its signature.
+#[unsafe(export_name = "_Znwm")]
+extern "C" fn operator_new(bytes: usize) -> *mut std::ffi::c_void {
+    quiver_meter::allocate_for_cxx(bytes)
+}
+
 fn main() {
     match Cli::parse().command {
         Command::Serve(flags) => end(serve(&flags), Failure::exit_code),

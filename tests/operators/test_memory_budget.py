@@ -688,10 +688,33 @@ def test_an_abandoned_index_is_built_again_once_there_is_memory(site):
     start(node)
     with pytest.raises(Refused, match="does not fit into memory"):
         call(node, "POST", "/collections/c/facet", {"key": "tags"})
+    # Many applications create their indexes at each start.
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "tags", "field_schema": "keyword"})
     meminfo.write_text(f"MemTotal: {LIMIT_MIB << 10} kB\n")
     eventually(lambda: "an abandoned payload index has been built again" in node.log_path.read_text())
     assert [hit["count"] for hit in call(node, "POST", "/collections/c/facet", {"key": "tags", "limit": 200})["hits"]] == [300] * 100
     node.write("c", [300])
+
+
+def test_several_threads_read_large_payloads_for_small_results(site):
+    """Each read makes two copies of a payload in RocksDB. A start reads the payloads for the index, which has no checkpoint yet."""
+    start(node := limited(site.node({"STORAGE__PERFORMANCE__MAX_SEARCH_THREADS": 6})))
+    call(node, "PUT", "/collections/c", {"vectors": PLAIN, "shard_number": 4})
+    node.write("c", range(6), payload={"tag": 1})
+    for part in range(3):
+        change = {"filter": {}, "payload": {f"part{part}": random.randbytes(10_000_000).hex()}}
+        eventually(lambda change=change: call(node, "POST", f"{POINTS}/payload?wait=true", change))
+
+    def read(number):
+        return eventually(lambda: call(node, "POST", POINTS, {"ids": [number], "with_payload": ["tag"]}))[0]["payload"]
+
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "tag", "field_schema": "integer"})
+    assert peak_mib(node) < LIMIT_MIB
+    kill(node)
+    start(node)
+    with concurrent.futures.ThreadPoolExecutor(6) as pool:
+        assert list(pool.map(read, range(6))) == [{"tag": 1}] * 6
+    assert peak_mib(node) < LIMIT_MIB
 
 
 @pytest.mark.long

@@ -13,6 +13,8 @@ mod account;
 mod allocator;
 mod budget;
 mod current;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod cxx;
 mod overflow;
 
 pub use account::Account;
@@ -22,6 +24,8 @@ pub use current::{
     adopt, carried, check, check_room_for, check_room_for_copy, current, disown, expect, keep_room_for_copies,
     measured_bytes, poll, uncharged,
 };
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub use cxx::allocate_for_cxx;
 pub use overflow::{Growth, set_overflow};
 
 #[cfg(test)]

@@ -48,8 +48,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Returns a large block of zeros in a file, or `None` if it belongs in memory. It replaces `replaced_bytes` of memory.
 pub(crate) fn map(layout: Layout, replaced_bytes: usize) -> Option<NonNull<u8>> {
-    let bytes = layout.size();
-    if bytes < LARGE_BYTES.max(replaced_bytes) || layout.align() > PAGE_BYTES || IS_IN_POLICY.replace(true) {
+    let block = (layout.align() <= PAGE_BYTES).then(|| map_file(layout.size(), replaced_bytes))??;
+    lock(&MAPPED_ADDRESSES).insert(block.addr().get());
+    Some(block)
+}
+
+/// Like [`map`], but the caller must unmap the block.
+pub(crate) fn map_file(bytes: usize, replaced_bytes: usize) -> Option<NonNull<u8>> {
+    if bytes < LARGE_BYTES.max(replaced_bytes) || IS_IN_POLICY.replace(true) {
         return None;
     }
     let growth = Growth { block_bytes: bytes as u64, added_bytes: (bytes - replaced_bytes) as u64 };
@@ -59,9 +65,7 @@ pub(crate) fn map(layout: Layout, replaced_bytes: usize) -> Option<NonNull<u8>> 
     let (file, access) = (file?, libc::PROT_READ | libc::PROT_WRITE);
     // SAFETY: The descriptor is open, and the kernel chooses an unused address.
     let block = unsafe { libc::mmap(ptr::null_mut(), bytes, access, libc::MAP_SHARED, file.as_raw_fd(), 0) };
-    let block = NonNull::new(block.cast::<u8>()).filter(|_| block != libc::MAP_FAILED)?;
-    lock(&MAPPED_ADDRESSES).insert(block.addr().get());
-    Some(block)
+    NonNull::new(block.cast::<u8>()).filter(|_| block != libc::MAP_FAILED)
 }
 
 /// Returns whether a large block is from [`map`].

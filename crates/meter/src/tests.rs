@@ -225,4 +225,18 @@ fn a_block_keeps_its_contents_on_its_way_into_files_and_back() {
     assert_eq!((zeros.iter().max(), mapped_count() - before), (Some(&0), 1));
     drop(zeros);
     assert_eq!(mapped_count(), before);
+
+    // glibc takes the smaller block from a heap, because it has freed larger ones.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    for (bytes, lacks_room, is_in_file) in [(70 << 20, true, true), (70 << 20, false, false), (300_000, true, false)] {
+        LACKS_ROOM.set(lacks_room);
+        let block = allocate_for_cxx(bytes);
+        // SAFETY: The block has this size, and is from `malloc`.
+        unsafe {
+            block.cast::<u8>().write_bytes(7, bytes);
+            assert_eq!(mapped_count() - before, usize::from(is_in_file), "{bytes}");
+            libc::free(block);
+        }
+        assert_eq!(mapped_count(), before);
+    }
 }

@@ -72,8 +72,7 @@ fn is_exhausted(memory: &Memory) -> bool {
 
 /// Returns a function that tells whether a block may add `bytes` to a process that should stay below `bytes_max`.
 fn room_for_blocks(used: impl Fn() -> Option<u64>) -> impl Fn(u64, u64) -> bool {
-    /// A block needs room for itself, for the copies that RocksDB makes while it reads and flushes, and for blocks that other threads have
-    /// allocated but not written yet.
+    /// A block needs room for itself, for small blocks, and for those that other threads have allocated but not written yet.
     const COPIES: u64 = 8;
     /// The memory is measured again once blocks have asked for this fraction of it.
     const MEASURED_PER_MAX: u64 = 256;

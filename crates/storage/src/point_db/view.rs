@@ -130,10 +130,11 @@ impl ReadView<'_> {
     ) -> Result<Option<(P, NamedVectors)>, StorageError> {
         let rocks = &self.store.store.rocks;
         let key = keys::point(self.store.prefix, id);
-        let stored = self.snapshot.get_cf(rocks.family(PAYLOADS), &key).map_err(|error| rocks.error(&error))?;
+        let stored = self.snapshot.get_pinned_cf(rocks.family(PAYLOADS), &key).map_err(|error| rocks.error(&error))?;
         // Every point has one.
         let Some(stored) = stored else { return Ok(None) };
         let payload = self.store.store.decode(PAYLOADS, &key, &stored, decode)?;
+        drop(stored);
         let (start, end) = keys::vectors_range(self.store.prefix, id);
         let mut raw = self.snapshot.raw_iterator_cf_opt(rocks.family(VECTORS), bounds(start, end));
         raw.seek_to_first();
