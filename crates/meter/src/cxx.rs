@@ -8,6 +8,10 @@ use std::ffi::c_void;
 
 use crate::overflow::{LARGE_BYTES, map_file};
 
+/// glibc puts a header of this size before each block. Its last word has flags.
+const HEADER_BYTES: usize = 16;
+const IS_MAPPED_FLAG: usize = 2;
+
 /// Allocates a block for C++'s `operator new`. It is freed with `free`, as the default `operator delete` does, and it is not charged to
 /// any request. A failure ends the process.
 #[cfg_attr(not(debug_assertions), inline)]
@@ -30,16 +34,14 @@ unsafe fn place(block: *mut c_void, bytes: usize) {
     if block.is_null() {
         handle_alloc_error(Layout::from_size_align(bytes, 1).unwrap_or(Layout::new::<u8>()));
     }
-    // SAFETY: The block is valid, and the page size can always be read.
-    let (usable_bytes, page_bytes) =
-        unsafe { (libc::malloc_usable_size(block), libc::sysconf(libc::_SC_PAGESIZE) as usize) };
-    // Only a block with a mapping of its own ends at the end of a page. `free` unmaps it, which deletes the file. A block in a heap
-    // would pass the file on to later ones.
-    if !(block.addr() + usable_bytes).is_multiple_of(page_bytes) {
+    // SAFETY: The page size can always be read.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    // SAFETY: The caller guarantees that the block is from `malloc`.
+    if !unsafe { has_own_mapping(block, page_bytes) } {
         return;
     }
-    let head_bytes = block.align_offset(page_bytes);
-    let Some(bytes) = usable_bytes.checked_sub(head_bytes) else { return };
+    let head_bytes = page_bytes - HEADER_BYTES;
+    let bytes = bytes.saturating_sub(head_bytes) / page_bytes * page_bytes;
     let Some(file) = map_file(bytes, 0).map(|file| file.as_ptr().cast()) else { return };
     // SAFETY: The replaced pages are within the block, and glibc's header is before them. Nothing else refers to the file's mapping.
     unsafe {
@@ -48,4 +50,18 @@ unsafe fn place(block: *mut c_void, bytes: usize) {
             libc::munmap(file, bytes);
         }
     }
+}
+
+/// Returns whether `free` will unmap a block, which deletes its file. A block in a heap would pass the file on to later ones.
+///
+/// # Safety
+/// The block is from `malloc`.
+unsafe fn has_own_mapping(block: *mut c_void, page_bytes: usize) -> bool {
+    // Preloaded allocators, such as jemalloc, never begin a large block at this offset.
+    if block.addr() % page_bytes != HEADER_BYTES {
+        return false;
+    }
+    let flags = std::ptr::with_exposed_provenance::<usize>(block.addr() - size_of::<usize>());
+    // SAFETY: The word is aligned, and on the same page as the beginning of the block.
+    unsafe { flags.read_volatile() & IS_MAPPED_FLAG != 0 }
 }
