@@ -39,12 +39,12 @@ impl Admin {
     ) -> Result<WriteAck, Error> {
         let _call = self.control.begin_request()?;
         let kind = schema.kind.clone();
-        let (mut replaced, mut is_repeated) = (None, false);
+        let (mut replaced, mut was_abandoned) = (None, false);
         let changed = self.change_schema(collection, options, |route, name| {
             self.engine.admit_field_index(route, &path)?;
             let known = route.collection.config.field_indexes.get(&path);
             replaced = known.map(|known| known.kind.name()).filter(|known| *known != schema.kind.name());
-            is_repeated = known == Some(&schema);
+            was_abandoned = known == Some(&schema) && has_abandoned(route, &path);
             // Many callers make their indexes at each start, and one that is there needs nothing.
             if known.is_none_or(|known| known.kind != schema.kind) && self.engine.memory().is_short() {
                 return Err(EngineError::OutOfMemory.into());
@@ -68,12 +68,11 @@ impl Admin {
             for shard in route.local() {
                 self.wait_for_field(&route, shard, &path, &kind).await?;
             }
-            if route.local().any(|shard| shard.shard().has_abandoned(&path)) {
-                if !is_repeated {
+            if has_abandoned(&route, &path) {
+                if !was_abandoned {
                     return Err(self.withdraw_field_index(&route, &path).await);
                 }
                 self.engine.warn(format!("the index of `{path}` exists, but a shard has abandoned it as too large"));
-                return Ok(());
             }
             self.wait_for_remote_fields(&route, &path, &kind).await?;
             // The index is there, even if nothing can be said of it now.
@@ -186,6 +185,10 @@ impl Admin {
         self.control.check_serving()?;
         Ok(collection.config.field_indexes.get(path).is_some_and(|schema| schema.kind == *kind))
     }
+}
+
+fn has_abandoned(route: &CollectionRoute, path: &Path) -> bool {
+    route.local().any(|shard| shard.shard().has_abandoned(path))
 }
 
 /// Whether a shard has built an index, or has abandoned it as too large.
