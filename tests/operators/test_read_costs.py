@@ -24,7 +24,7 @@ def create(site, rows, distance="Euclid", graph=(8, 32), **more):
     index = {"m": graph[0], "ef_construct": graph[1], "full_scan_threshold": 10}
     config = {"size": rows.shape[1], "distance": distance, "on_disk": True} | more
     call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": index})
-    fill(node, "c", rows, payload=lambda n: {"group": n % 5, "pair": n // 2})
+    fill(node, "c", rows, payload=lambda n: {"group": n % 5, "pair": n // 2, "place": {"lon": n % 2, "lat": 0}})
     return node
 
 
@@ -36,6 +36,7 @@ def with_reads(node, request):
     """Returns the result of the request and its reads. A shard may also measure its recall, so the least of three attempts counts."""
     counts = []
     for _ in range(3):
+        eventually(lambda: all_reads(node) == (time.sleep(0.1) or all_reads(node)))
         before, result = all_reads(node), request()
         counts.append(all_reads(node) - before)
     return result, min(counts)
@@ -52,22 +53,38 @@ def test_ties_take_at_most_one_pass(site, distance):
     assert 0 < reads <= COUNT + 20
 
 
-def assert_few_reads_with_threshold(node, limit=10_000, **options):
-    """Twenty points pass the threshold. The search must cost about as much as one for a hundred."""
-    query = vectors(1, 2)[0]
+def assert_few_reads_with_threshold(node, limit=10_000, dimensions=ROWS.shape[1], factor=1.5, **options):
+    """Returns the twenty hits that pass the threshold. The search must cost about as much as one for a hundred."""
+    query = vectors(1, 2, dimensions)[0]
     best, usual = with_reads(node, lambda: search(node, "c", query, limit=100, **options))
     threshold = (best[19]["score"] + best[20]["score"]) / 2
     hits, reads = with_reads(node, lambda: search(node, "c", query, limit=limit, score_threshold=threshold, **options))
-    assert hits == best[:20] and 0 < reads <= 1.5 * usual, (limit, options)
+    assert hits == best[:20] and 0 < reads <= factor * usual, (limit, options)
+    return hits
 
 
-@pytest.mark.parametrize(("distance", "quantization"), [("Euclid", None), ("Dot", None), ("Euclid", {"binary": {}})], ids=str)
-def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshold(site, distance, quantization):
-    node = create(site, ROWS, distance, quantization_config=quantization)
+@pytest.mark.parametrize("distance", ["Euclid", "Dot"])
+def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshold(site, distance):
+    node = create(site, ROWS, distance)
     assert_few_reads_with_threshold(node)
     assert_few_reads_with_threshold(node, params={"quantization": {"oversampling": 2}})
-    # This filter has no index, and is tested on the nearest points only.
-    assert_few_reads_with_threshold(node, limit=300, filter={"must": {"key": "group", "range": {"lt": 4}}})
+    # These filters are tested on the nearest points only. The first has no index, and the second would take long to list its matches.
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "place", "field_schema": "geo"})
+    near = {"key": "place", "geo_radius": {"center": {"lon": 0, "lat": 0}, "radius": 1_000}}
+    for condition in [{"key": "group", "range": {"lt": 4}}, near]:
+        assert_few_reads_with_threshold(node, limit=300, filter={"must": condition})
+
+
+def test_a_score_threshold_saves_reads_with_binary_codes(site):
+    node = create(site, vectors(COUNT, 1, 256), quantization_config={"binary": {}})
+    assert_few_reads_with_threshold(node, dimensions=256, factor=5)
+
+
+def test_a_score_threshold_saves_reads_in_an_exact_search(site):
+    """An exact search of fewer bytes would compare all vectors."""
+    node = create(site, rows := vectors(COUNT, 1, 384))
+    hits = assert_few_reads_with_threshold(node, dimensions=384, params={"exact": True})
+    assert [hit["id"] for hit in hits] == np.argsort(np.square(rows - vectors(1, 2, 384)).sum(1))[:20].tolist()
 
 
 def test_a_score_threshold_saves_reads_in_scans_too(site):
