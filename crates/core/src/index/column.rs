@@ -18,7 +18,8 @@ use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots, Unused};
 
 use crate::index::dense::{
-    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, is_inverted_file, saved_params,
+    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, Wanted, is_inverted_file,
+    saved_params,
 };
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
@@ -422,6 +423,31 @@ impl Column {
             }
             (Column::Unscaled(scaled, _), query) => scaled.search(pin, scratch, query, params, stop),
             _ => Ok(SlotHits::default()),
+        }
+    }
+
+    /// Like [`Column::search`], but the hits whose distances fail `is_near` may be missing or have estimates, which saves reads. A distance
+    /// that is smaller than one that passes must pass too. `wanted` is as in [`DenseIndex::search_for_some`].
+    pub fn search_while(
+        &self,
+        (pin, scratch): (&Pin<'_>, &mut Scratch),
+        query: &Vector,
+        params: &SearchParams<'_>,
+        (is_near, wanted): (&dyn Fn(f32) -> bool, Option<Wanted<'_>>),
+        stop: &Stop,
+    ) -> Result<SlotHits, Stopped> {
+        match (self, query) {
+            _ if !self.fits(query) => Ok(SlotHits::default()),
+            (Column::Dense(index), Vector::Dense(query)) => {
+                index.search_while((pin, scratch), query, params, (is_near, wanted), stop)
+            }
+            (Column::Multi(index), Vector::Multi(query)) => {
+                index.search_while((pin, scratch, stop), query, params, is_near)
+            }
+            (Column::Unscaled(scaled, _), _) => {
+                scaled.search_while((pin, scratch), query, params, (is_near, wanted), stop)
+            }
+            _ => self.search(pin, scratch, query, params, stop),
         }
     }
 

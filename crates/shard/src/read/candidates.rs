@@ -279,8 +279,8 @@ impl CandidateSearch<'_> {
         while count <= *counts.end() {
             let wider = SearchParams { k: count, ..*params };
             let mut found = with_scratch(|scratch| match (column.dense_for(query), needs, wanted) {
-                (Some((index, query)), Needs::Only(is_near), _) => {
-                    index.search_while((pin, scratch), query, &wider, (is_near, wanted), stop)
+                (_, Needs::Only(is_near), _) => {
+                    column.search_while((pin, scratch), query, &wider, (is_near, wanted), stop)
                 }
                 (Some((index, query)), _, Some(wanted)) => {
                     index.search_for_some((pin, scratch), query, &wider, wanted, stop)

@@ -267,11 +267,9 @@ impl Reader {
                 _ if can_batch_on_gpu(&column, query.vector, &params) => {
                     Some(self.search_batched(&column, &pin, query.vector, &params, stop)?)
                 }
-                _ if let (Needs::Only(is_near), Some((index, vector))) = (needs, column.dense_for(query.vector)) => {
-                    Some(with_scratch(|scratch| {
-                        index.search_while((&pin, scratch), vector, &params, (is_near, None), stop)
-                    })?)
-                }
+                _ if let Needs::Only(is_near) = needs => Some(with_scratch(|scratch| {
+                    column.search_while((&pin, scratch), query.vector, &params, (is_near, None), stop)
+                })?),
                 _ if let (Needs::Estimates, Some((index, vector))) = (needs, column.dense_for(query.vector)) => {
                     let (found, slots) =
                         with_scratch(|scratch| index.search_or_estimate((&pin, scratch), vector, &params, stop))?;

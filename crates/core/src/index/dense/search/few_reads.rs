@@ -110,9 +110,8 @@ impl DenseIndex {
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
     }
 
-    /// Like [`DenseIndex::search`] or [`DenseIndex::search_for_some`], but the hits whose distances fail `is_near` may be missing or
-    /// have estimates. A distance that is smaller than one that passes must pass too, even if it is negative.
-    pub fn search_while(
+    /// Runs [`Column::search_while`](crate::index::Column::search_while) for dense vectors.
+    pub(in crate::index) fn search_while(
         &self,
         (pin, scratch): (&Pin<'_>, &mut Scratch),
         query: &[f32],

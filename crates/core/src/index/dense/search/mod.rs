@@ -71,7 +71,7 @@ impl<R: Rows> VectorIndex<R> {
         assert!(pin.is_of(&self.slots));
         assert!(self.rows.fits(query));
         if self.rows.multi().is_some() {
-            return self.search_tokens((pin, scratch, stop), R::numbers(query), params, must_scan);
+            return self.search_tokens((pin, scratch, stop), R::numbers(query), params, (must_scan, None));
         }
         let mut buffer = std::mem::take(&mut scratch.query);
         let last_ring = Ring::of(params.k.min(self.live.count()));

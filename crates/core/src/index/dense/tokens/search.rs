@@ -66,6 +66,8 @@ struct Ranker<'a> {
     buffer: &'a mut TokenBuffer,
     /// It is `None` if the codes give no bounds.
     deviations: Option<f32>,
+    /// A document whose distance certainly fails this test is not read, and gets its lower bound as its distance.
+    is_near: Option<&'a dyn Fn(f32) -> bool>,
     /// The candidates that have not been read, with their lower bounds.
     bounded: BinaryHeap<Reverse<Candidate>>,
     /// Those that have been read but not ranked, with their distances.
@@ -78,13 +80,13 @@ impl<'a> Ranker<'a> {
         index: &'a VectorIndex<R>,
         (pin, scratch, stop): (&'a Pin<'a>, &'a mut Scratch, &'a Stop),
         values: &'a [f32],
-        deviations: f32,
+        (deviations, is_near): (f32, Option<&'a dyn Fn(f32) -> bool>),
     ) -> Ranker<'a> {
         let (rows, (bounded, exact, found)) = (index.multi_rows(), Default::default());
         let query = TokenQuery::new(&rows.coder, &rows.coder.rotate(values));
         let deviations = (index.params.metric != Metric::Manhattan).then_some(deviations);
         let (exact_query, buffer) = (rows.exact_query(values), &mut scratch.tokens);
-        Ranker { rows, pin, stop, exact_query, query, buffer, deviations, bounded, exact, found }
+        Ranker { rows, pin, stop, exact_query, query, buffer, deviations, is_near, bounded, exact, found }
     }
 
     /// Adds candidates, which must have been seen live under the pin. `hit_count` is the number of hits that will be ranked next.
@@ -119,8 +121,14 @@ impl<'a> Ranker<'a> {
     }
 
     fn read(&mut self, count: usize) -> Result<(), Stopped> {
-        let slots: Vec<Slot> =
-            std::iter::from_fn(|| self.bounded.pop()).take(count).map(|next| next.0.slot()).collect();
+        let mut slots = Vec::new();
+        for _ in 0..count {
+            let Some(Reverse(next)) = self.bounded.pop() else { break };
+            match self.failing_bound(next.slot())? {
+                Some(bound) => self.exact.push(Reverse(Candidate::new(bound.max(next.distance()), next.slot(), true))),
+                None => slots.push(next.slot()),
+            }
+        }
         let mut distances = vec![0.0; slots.len()];
         self.rows.distances((self.pin, self.stop), &self.exact_query, &slots, &mut distances)?;
         self.exact
@@ -128,6 +136,14 @@ impl<'a> Ranker<'a> {
         self.found.cost.distances += slots.len() as u64;
         self.found.cost.rescored += slots.len() as u64;
         Ok(())
+    }
+
+    /// Returns a lower bound of a document's distance, if that shows it to be too far for the caller.
+    fn failing_bound(&mut self, slot: Slot) -> Result<Option<f32>, Stopped> {
+        let Some(is_near) = self.is_near.filter(|_| self.deviations.is_some()) else { return Ok(None) };
+        let codes = &self.rows.document(self.pin, slot).codes;
+        let bound = self.query.lower_bound(codes, EXACT_DEVIATIONS, self.buffer, self.stop)?;
+        Ok((bound.is_finite() && !is_near(bound)).then_some(bound))
     }
 
     /// Turns the hits from this position on into candidates again.
@@ -191,7 +207,7 @@ impl<R: Rows> VectorIndex<R> {
         (pin, scratch, stop): (&Pin<'_>, &mut Scratch, &Stop),
         query: &[f32],
         params: &SearchParams<'_>,
-        must_scan: bool,
+        (must_scan, is_near): (bool, Option<&dyn Fn(f32) -> bool>),
     ) -> Result<SlotHits, Stopped> {
         // The tail is read before the lists, so a slot that leaves it meanwhile is in them.
         let (mut indexed, mut unindexed) = (self.live.snapshot(self.slots.bound()), Vec::new());
@@ -215,7 +231,7 @@ impl<R: Rows> VectorIndex<R> {
             _ if must_scan || self.is_scanned(eligible_count) => Reason::Few,
             Some(None) if self.needs_lists() => Reason::Unlinked,
             Some(Some(lists)) if indexed.count() / SCANNED_PER_CANDIDATE > candidate_count(Ring::of(1)) => {
-                let mut ranker = Ranker::new(self, (pin, scratch, stop), query, APPROXIMATE_DEVIATIONS);
+                let mut ranker = Ranker::new(self, (pin, scratch, stop), query, (APPROXIMATE_DEVIATIONS, is_near));
                 let share = indexed.count() as f64 / self.live_len().max(1) as f64;
                 let mut probed = ranker.probe(&lists, (self.params.metric, params.ef), (&indexed, share))?;
                 ranker.add(&unindexed, 0)?;
@@ -236,7 +252,7 @@ impl<R: Rows> VectorIndex<R> {
             }
             Some(_) => Reason::Cheapest,
         };
-        let mut ranker = Ranker::new(self, (pin, scratch, stop), query, EXACT_DEVIATIONS);
+        let mut ranker = Ranker::new(self, (pin, scratch, stop), query, (EXACT_DEVIATIONS, is_near));
         note_step(&mut ranker.found.cost, Strategy::Scan, reason, eligible_count);
         ranker.found.cost.unlinked = unindexed.len() as u64;
         unindexed.extend(indexed.iter());
@@ -307,6 +323,18 @@ fn note_step(cost: &mut Cost, strategy: Strategy, reason: Reason, expected_dista
 }
 
 impl MultiIndex {
+    /// Like [`VectorIndex::search`], but the hits whose distances fail `is_near` may have lower bounds instead.
+    pub(in crate::index) fn search_while(
+        &self,
+        (pin, scratch, stop): (&Pin<'_>, &mut Scratch, &Stop),
+        query: &MultiVector,
+        params: &SearchParams<'_>,
+        is_near: &dyn Fn(f32) -> bool,
+    ) -> Result<SlotHits, Stopped> {
+        assert!(pin.is_of(&self.slots) && self.rows.fits(query));
+        self.search_tokens((pin, scratch, stop), query.values(), params, (false, Some(is_near)))
+    }
+
     /// Returns the `k` nearest of some slots, and all that tie with the last one. The slots must have been seen in this index under the
     /// pin. Unless `is_exact`, a document whose quantization error is unusually large may be left out.
     pub fn rank_among(
@@ -318,7 +346,7 @@ impl MultiIndex {
     ) -> Result<SlotHits, Stopped> {
         assert!(pin.is_of(&self.slots) && self.rows.fits(query));
         let deviations = if is_exact { EXACT_DEVIATIONS } else { RERANKING_DEVIATIONS };
-        let mut ranker = Ranker::new(self, (pin, scratch, stop), query.values(), deviations);
+        let mut ranker = Ranker::new(self, (pin, scratch, stop), query.values(), (deviations, None));
         ranker.add(slots, k)?;
         ranker.rank(k)?;
         // The bounds of all unread documents are beyond the last hit.
