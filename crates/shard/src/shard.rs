@@ -132,6 +132,9 @@ forward! {
         -> Result<SparseCounts, ReadError>;
     /// Like [`Shard::rank`], but uses the vector index unless the options ask for an exact result.
     fn rank_with(rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError>;
+    /// Like [`Shard::rank_with`], for a caller that discards the hits with scores below `threshold`. Those may have upper bounds as scores.
+    fn rank_above(rank: &Rank<'_>, options: &SearchOptions, threshold: Option<f32>, stop: &Stop)
+        -> Result<Found, ReadError>;
     /// Calls `show` for each existing point of `ids`, until it returns false. It may ask about `conditions`, which are
     /// prepared once: their lists may be long.
     fn inspect(ids: &[PointId], conditions_and_needs_payload: (&[&Condition], bool), stop: &Stop,

@@ -159,7 +159,9 @@ impl LevelRead {
             None => Among::Filter(self.core.filter.as_deref()),
         };
         let rank = Rank { using: &self.core.using, scoring, among, k: self.wanted, order };
-        shard.rank_with(&rank, &self.core.options, stop).map(|found| Part::Hits(trimmed(found.hits)))
+        // Under the other metrics, a threshold keeps the lower scores.
+        let threshold = self.cutoff_for_reads().filter(|cut| cut.metric.is_larger_better()).map(|cut| cut.threshold);
+        shard.rank_above(&rank, &self.core.options, threshold, stop).map(|found| Part::Hits(trimmed(found.hits)))
     }
 
     /// A page of the best hits of all shards. `parts` are in their order.

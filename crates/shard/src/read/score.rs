@@ -152,10 +152,26 @@ impl Scoring {
 
 impl Reader {
     pub(crate) fn rank_with(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
-        self.state.with_steady_columns(|| self.rank_once(rank, options, stop))
+        self.rank_above(rank, options, None, stop)
     }
 
-    fn rank_once(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
+    pub(crate) fn rank_above(
+        &self,
+        rank: &Rank<'_>,
+        options: &SearchOptions,
+        threshold: Option<f32>,
+        stop: &Stop,
+    ) -> Result<Found, ReadError> {
+        self.state.with_steady_columns(|| self.rank_once(rank, options, threshold, stop))
+    }
+
+    fn rank_once(
+        &self,
+        rank: &Rank<'_>,
+        options: &SearchOptions,
+        threshold: Option<f32>,
+        stop: &Stop,
+    ) -> Result<Found, ReadError> {
         let Some(column) = self.state.column(rank.using) else { return Ok(Found::default()) };
         let pin = self.state.slots.pin();
         let (mut cost, since) = (Cost::default(), self.state.moment());
@@ -189,8 +205,15 @@ impl Reader {
                     Some(filter) => self.matching_slots(&pin, filter, stop)?,
                     None => self.state.slots.live(),
                 };
-                let points =
-                    Shortlister { state: &self.state, rank, column: &column, pin: &pin, matching: &matching, stop };
+                let points = Shortlister {
+                    state: &self.state,
+                    rank,
+                    column: &column,
+                    pin: &pin,
+                    matching: &matching,
+                    threshold,
+                    stop,
+                };
                 self.best_matching(&points, (filter, mark), options, &mut cost)?
             }
         };
@@ -315,7 +338,7 @@ impl Reader {
             return Ok(hits);
         }
         // This shortlist fails only if some of its points have changed in the meantime.
-        let best = confirm(Some(points.best_of_all(cost)?))?.map_or_else(|| compare_all(cost), Ok)?;
+        let best = confirm(Some(points.best_of_all(&probes, options, cost)?))?.map_or_else(|| compare_all(cost), Ok)?;
         append_new(&mut ranking, best, rank.k);
         Ok(ranking)
     }

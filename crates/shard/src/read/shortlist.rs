@@ -38,6 +38,8 @@ pub(super) struct Shortlister<'a> {
     pub(super) column: &'a Column,
     pub(super) pin: &'a Pin<'a>,
     pub(super) matching: &'a Bitmap,
+    /// The caller discards lower scores.
+    pub(super) threshold: Option<f32>,
     pub(super) stop: &'a Stop,
 }
 
@@ -56,17 +58,8 @@ impl Shortlister<'_> {
         options: &SearchOptions,
         cost: &mut Cost,
     ) -> Result<Likely, ReadError> {
-        let Shortlister { rank, column, pin, matching, stop, .. } = *self;
-        // A sum of examples may lie far from all points, where a search needs more candidates for the same recall.
-        let widening = if matches!(rank.scoring, Scoring::SumScores { .. } | Scoring::Feedback { .. }) { 3 } else { 1 };
-        let params = SearchParams {
-            k: count,
-            ef: options.ef.unwrap_or(column.default_ef().saturating_mul(widening)),
-            exact: false,
-            indexed_only: false,
-            filter: Some(matching),
-            codes: QuantizationParams { is_ignored: options.ignores_quantization, ..QuantizationParams::default() },
-        };
+        let Shortlister { rank, column, pin, stop, .. } = *self;
+        let params = self.params(count, options);
         let (mut candidates, mut beyond) = (Vec::new(), Some(f32::INFINITY));
         for probe in probes {
             let estimated = match column.dense_for(&probe.vector).filter(|_| count >= ESTIMATED_MIN) {
@@ -95,8 +88,68 @@ impl Shortlister<'_> {
         if let (Scoring::Discover { target, pairs }, Some(beyond)) = (rank.scoring, beyond) {
             candidates = self.discoverable(&candidates, (target, pairs), beyond, &params).unwrap_or(candidates);
         }
-        let scores = score_each((column, pin, stop), rank.scoring, candidates, cost)?;
+        let scores = self.score_or_bound(candidates, (probes, &params), cost)?;
         Ok(Likely { scores, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) })
+    }
+
+    fn params(&self, count: usize, options: &SearchOptions) -> SearchParams<'_> {
+        // A sum of examples may lie far from all points, where a search needs more candidates for the same recall.
+        let is_sum = matches!(self.rank.scoring, Scoring::SumScores { .. } | Scoring::Feedback { .. });
+        SearchParams {
+            k: count,
+            ef: options.ef.unwrap_or(self.column.default_ef().saturating_mul(if is_sum { 3 } else { 1 })),
+            exact: false,
+            indexed_only: false,
+            filter: Some(self.matching),
+            codes: QuantizationParams { is_ignored: options.ignores_quantization, ..QuantizationParams::default() },
+        }
+    }
+
+    /// Scores some points. Those whose quantized vectors show that they fail the threshold are not read, and get an upper bound instead.
+    fn score_or_bound(
+        &self,
+        slots: impl IntoIterator<Item = Slot>,
+        (probes, params): (&[Probe], &SearchParams<'_>),
+        cost: &mut Cost,
+    ) -> Result<Vec<(Slot, f32)>, ReadError> {
+        const BATCH: usize = 1_024;
+        let Shortlister { rank, column, pin, threshold, stop, .. } = *self;
+        let Some(threshold) = threshold.filter(|_| !probes.is_empty()) else {
+            return score_each((column, pin, stop), rank.scoring, slots, cost);
+        };
+        let slots: Vec<Slot> = slots.into_iter().filter(|slot| column.has(*slot)).collect();
+        let (mut bounded, mut near) = (Vec::new(), Vec::new());
+        for batch in slots.chunks(BATCH) {
+            let Some(distances) = self.least_distances(batch, probes, params) else {
+                near.extend(batch);
+                continue;
+            };
+            for (slot, distance) in batch.iter().zip(distances) {
+                match rank.scoring.max_beyond(distance) {
+                    bound if bound < threshold => bounded.push((*slot, bound)),
+                    _ => near.push(*slot),
+                }
+            }
+        }
+        bounded.extend(score_each((column, pin, stop), rank.scoring, near, cost)?);
+        Ok(bounded)
+    }
+
+    /// Returns for each slot a lower bound of its scaled distance from the nearest probe, or `None` if it would save no reads.
+    fn least_distances(&self, slots: &[Slot], probes: &[Probe], params: &SearchParams<'_>) -> Option<Vec<f32>> {
+        let mut least = vec![f32::INFINITY; slots.len()];
+        for probe in probes {
+            for (least, estimate) in least.iter_mut().zip(self.estimate(&probe.vector, slots, params)?) {
+                *least = least.min(lower_bound(&estimate) * probe.scale);
+            }
+        }
+        Some(least)
+    }
+
+    fn estimate(&self, example: &Vector, slots: &[Slot], params: &SearchParams<'_>) -> Option<Vec<SlotEstimate>> {
+        self.stop.poll().ok()?;
+        let (index, vector) = self.column.dense_for(example)?;
+        with_scratch(|scratch| index.estimate((self.pin, scratch), vector, params, slots))
     }
 
     /// A point beats the bound of a discovery only if it is nearer to the target than `beyond` and satisfies every pair. This returns the
@@ -108,11 +161,7 @@ impl Shortlister<'_> {
         beyond: f32,
         params: &SearchParams<'_>,
     ) -> Option<Vec<Slot>> {
-        let estimate = |example: &Vector, slots: &[Slot]| {
-            self.stop.poll().ok()?;
-            let (index, vector) = self.column.dense_for(example)?;
-            with_scratch(|scratch| index.estimate((self.pin, scratch), vector, params, slots))
-        };
+        let estimate = |example: &Vector, slots: &[Slot]| self.estimate(example, slots, params);
         let within = |limit: f32| move |one: SlotEstimate| (lower_bound(&one) <= limit).then_some(one.slot);
         let mut slots: Vec<Slot> = estimate(target, candidates)?.into_iter().filter_map(within(beyond)).collect();
         for (positive, negative) in pairs {
@@ -128,7 +177,7 @@ impl Shortlister<'_> {
     /// A context query gives its best score, 0, to every point that satisfies all pairs, and ties go to the largest IDs. This
     /// returns the first such points from the largest ID down, unless they are rare.
     pub(super) fn satisfying_context(&self, cost: &mut Cost) -> Result<Option<Likely>, ReadError> {
-        let Shortlister { state, rank, column, pin, matching, stop } = *self;
+        let Shortlister { state, rank, column, pin, matching, stop, .. } = *self;
         if !matches!(rank.scoring, Scoring::Context { .. }) || !rank.order.is_larger_better() {
             return Ok(None);
         }
@@ -156,9 +205,14 @@ impl Shortlister<'_> {
     }
 
     /// Scores all points, and returns the best ones. It is faster than ranking all of them, because it does not look up their IDs.
-    pub(super) fn best_of_all(&self, cost: &mut Cost) -> Result<Likely, ReadError> {
-        let Shortlister { rank, column, pin, matching, stop, .. } = *self;
-        let mut scores = score_each((column, pin, stop), rank.scoring, matching.iter(), cost)?;
+    pub(super) fn best_of_all(
+        &self,
+        probes: &[Probe],
+        options: &SearchOptions,
+        cost: &mut Cost,
+    ) -> Result<Likely, ReadError> {
+        let Shortlister { rank, matching, .. } = *self;
+        let mut scores = self.score_or_bound(matching.iter(), (probes, &self.params(rank.k, options)), cost)?;
         let least =
             (rank.k < scores.len()).then(|| scores.select_nth_unstable_by(rank.k, |a, b| b.1.total_cmp(&a.1)).1.1);
         scores.retain(|(_, score)| Some(*score) >= least);
