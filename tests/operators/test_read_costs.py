@@ -8,7 +8,7 @@ import httpx
 import numpy as np
 import pytest
 from deployment import WAIT_S, eventually, start, stop
-from graphs import vectors
+from graphs import Collection, vectors
 from rest_calls import call
 from test_rescoring import fill, search, write
 
@@ -53,13 +53,17 @@ def test_ties_take_at_most_one_pass(site, distance):
     assert 0 < reads <= COUNT + 20
 
 
-def assert_few_reads_with_threshold(node, limit=10_000, dimensions=ROWS.shape[1], factor=1.5, **options):
+def assert_few_reads_with_threshold(node, limit=10_000, dimensions=ROWS.shape[1], factor=1.5, query=None, **options):
     """Returns the twenty hits that pass the threshold. The search must cost about as much as one for a hundred."""
-    query = vectors(1, 2, dimensions)[0]
-    best, usual = with_reads(node, lambda: search(node, "c", query, limit=100, **options))
+    request = {"query": query or vectors(1, 2, dimensions)[0].tolist()} | options
+
+    def run(**more):
+        return call(node, "POST", "/collections/c/points/query", request | more)["points"]
+
+    best, usual = with_reads(node, lambda: run(limit=100))
     threshold = (best[19]["score"] + best[20]["score"]) / 2
-    hits, reads = with_reads(node, lambda: search(node, "c", query, limit=limit, score_threshold=threshold, **options))
-    assert hits == best[:20] and 0 < reads <= factor * usual, (limit, options)
+    hits, reads = with_reads(node, lambda: run(limit=limit, score_threshold=threshold))
+    assert hits == best[:20] and 0 < reads <= factor * usual, (limit, request)
     return hits
 
 
@@ -73,6 +77,23 @@ def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshol
     near = {"key": "place", "geo_radius": {"center": {"lon": 0, "lat": 0}, "radius": 1_000}}
     for condition in [{"key": "group", "range": {"lt": 4}}, near]:
         assert_few_reads_with_threshold(node, limit=300, filter={"must": condition})
+
+
+def test_a_score_threshold_saves_reads_in_queries_by_examples(site):
+    node, (first, second) = create(site, ROWS, "Cosine"), vectors(2, 2).tolist()
+    queries = [{"recommend": {"positive": [first, second], "strategy": strategy}} for strategy in ("best_score", "sum_scores")]
+    queries.append({"discover": {"target": first, "context": [{"positive": first, "negative": second}]}})
+    for query, limit in itertools.product(queries, [1_000, 10_000]):
+        assert_few_reads_with_threshold(node, limit, query=query)
+
+
+@pytest.mark.parametrize("m", [0, 8])
+def test_a_score_threshold_saves_reads_of_multivectors(site, m):
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", {"vectors": MULTI, "hnsw_config": {"m": m, "full_scan_threshold": 10}})
+    write(node, "c", range(COUNT // 2), ROWS.reshape(-1, 2, MULTI["size"]))
+    Collection(node).wait_for_index()
+    assert_few_reads_with_threshold(node, query=vectors(2, 2).tolist(), factor=2)
 
 
 def test_a_score_threshold_saves_reads_with_binary_codes(site):
@@ -171,10 +192,11 @@ def test_prefetches_are_widened_only_while_their_later_hits_pass_the_threshold(s
     padding = [0] * (MULTI["size"] - 1)
     points = [{"id": n, "vector": {"small": [n], "large": [[n, *padding]]}, "payload": {"kind": kinds[n]}} for n in range(COUNT)]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
-    body = {"prefetch": {"query": [0], "using": "small"}, "query": [[0, *padding]], "using": "large", "group_by": "kind"}
-    body["score_threshold"] = threshold
-    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
-    assert [len(group["hits"]) for group in found] == sizes and 0 < reads <= reads_max
+    reranked = {"prefetch": {"query": [0], "using": "small"}, "query": [[0, *padding]], "using": "large", "score_threshold": threshold}
+    for request in [reranked, {"prefetch": reranked, "query": {"formula": {"neg": "$score"}}}]:
+        body = request | {"group_by": "kind"}
+        found, reads = with_reads(node, lambda body=body: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+        assert [len(group["hits"]) for group in found] == sizes and 0 < reads <= reads_max, body
 
 
 def test_later_rounds_rescore_only_usable_points_at_any_depth(site):

@@ -83,7 +83,7 @@ impl Engine {
 }
 
 impl<'a> Round<'a> {
-    /// Returns the best hits of a level, and whether wider prefetches are unlikely to add any that pass its threshold. What its
+    /// Returns the best hits of a level, and whether wider prefetches are unlikely to add any that pass the thresholds. What its
     /// prefetches find is appended to `found`, because a wider sample, for example, need not have the earlier hits.
     fn run<'b>(
         self,
@@ -105,14 +105,16 @@ impl<'a> Round<'a> {
             let below =
                 |prefetch: &'b Level| async move { lower.run(prefetch, prefetch.core.limit, &mut Lists::new()).await };
             let new = try_join_all(level.prefetches.iter().map(below)).await?;
+            let are_all_past = new.iter().all(|(_, is_past)| *is_past);
             found.resize_with(new.len(), Vec::new);
             found.iter_mut().zip(new).for_each(|(list, (new, _))| append_new(list, new));
             let thinned = own.thinned(level, found).await?;
             let lists = thinned.as_ref().unwrap_or(found);
             let hits = engine.rank(route, level, lists, page, options).await?;
             let worse_halves = lists.iter().flat_map(|list| &list[list.len() / 2..]);
-            let is_past =
-                rescores(level) && level.core.score_threshold.is_some() && have_many_failed(worse_halves, &hits);
+            // If the limit has cut the hits, the missing ones need not have failed.
+            let has_threshold = rescores(level) && level.core.score_threshold.is_some() && hits.len() < limit;
+            let is_past = are_all_past || (has_threshold && have_many_failed(worse_halves, &hits));
             Ok((engine.with_prefetch_scores(route, level, hits, found)?, is_past))
         })
     }
