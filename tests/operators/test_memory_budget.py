@@ -331,6 +331,16 @@ def test_loaders_that_do_not_fit_together_all_get_through(node):
     assert count(node, {}) == 1_201
 
 
+def test_idle_connections_keep_little_of_the_requests_that_they_have_carried(node):
+    connection_count, before = 300, status_mib(node, "RssAnon")
+    with contextlib.ExitStack() as stack:
+        for _ in range(connection_count):
+            connection = stack.enter_context(contextlib.closing(node.connect()))
+            connection.request("POST", f"{POINTS}/count", b"{}".ljust(1_000_000), {"Content-Type": "application/json"})
+            assert json.load(connection.getresponse())["result"] == {"count": 1}
+        assert (status_mib(node, "RssAnon") - before) * 1_024 < 120 * connection_count
+
+
 def test_unread_responses_are_charged_and_leave_room_for_writes(node):
     for first in range(1, 161, 10):
         node.write("c", range(first, first + 10), payload={"text": "x" * 100_000})

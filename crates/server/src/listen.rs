@@ -17,7 +17,7 @@ use hyper_util::server::graceful::GracefulShutdown;
 use quiver_api::connections::{ConnectionLimit, ConnectionState};
 use quiver_runtime::task;
 use quiver_tls::{Accepted, Acceptor, Incoming};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tonic::transport::server::Connected;
 use tower::ServiceExt;
@@ -37,6 +37,10 @@ const BACKLOG: u32 = 4096;
 
 /// Concurrent calls on one HTTP/2 connection. All of them may be cancelled before they are processed.
 const HTTP2_STREAMS_MAX: u32 = 256;
+
+/// hyper doubles the buffer of an HTTP/1 connection whenever a read fills it, and keeps it while the connection is idle. Reads of this size
+/// never fill 32 KiB. Its own setting for the buffer would also limit the length of a URL and the headers.
+const REST_READ_BYTES_MAX: u64 = (32 << 10) - 1;
 
 /// A bound socket with a limited number of connections.
 pub(super) struct Listener {
@@ -97,6 +101,7 @@ pub(super) struct Connection {
     stream: Accepted,
     open: metrics::Gauge,
     state: Arc<ConnectionState>,
+    read_bytes_max: u64,
 }
 
 impl Connection {
@@ -116,7 +121,7 @@ impl Connection {
         };
         let open = metrics::gauge!("open_connections", "transport" => transport);
         open.increment(1);
-        Connection { stream, open, state }
+        Connection { stream, open, state, read_bytes_max: u64::MAX }
     }
 }
 
@@ -136,7 +141,8 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match Pin::new(&mut self.stream).poll_read(cx, buf) {
+        let bytes_max = self.read_bytes_max;
+        match Pin::new(&mut (&mut self.stream).take(bytes_max)).poll_read(cx, buf) {
             // Reported as closed by the client, which ends the connection.
             Poll::Pending if self.state.poll_must_close(cx) => Poll::Ready(Ok(())),
             read => read,
@@ -182,10 +188,11 @@ pub(super) async fn serve_rest(mut listener: Listener, router: Arc<ArcSwap<Route
     let graceful = GracefulShutdown::new();
     let mut stop = std::pin::pin!(stop);
     loop {
-        let connection = tokio::select! {
+        let mut connection = tokio::select! {
             connection = listener.accept() => connection,
             () = &mut stop => break,
         };
+        connection.read_bytes_max = REST_READ_BYTES_MAX;
         let (router, state) = (router.clone(), connection.connect_info());
         let service = service_fn(move |mut request: axum::http::Request<hyper::body::Incoming>| {
             let (router, call) = (Router::clone(&router.load()), state.begin_call());
@@ -217,7 +224,7 @@ mod tests {
     use quiver_service::Need;
     use quiver_tls::Certificates;
     use quiver_tls::testing::self_signed;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncWriteExt;
     use tokio::sync::Notify;
 
     use super::*;
