@@ -152,6 +152,32 @@ def test_groups_that_cannot_be_filled_cost_few_reads(site):
     assert [len(group["hits"]) for group in found] == [2] * 5 and 0 < reads <= 2 * usual
 
 
+def test_a_plain_search_for_more_groups_than_there_are_stops_growing_when_it_finds_no_new_ones(site):
+    node, (query,) = create(site, ROWS), vectors(1, 2)
+
+    def sizes(limit):
+        body = {"query": query.tolist(), "group_by": "group", "limit": limit}
+        return [len(group["hits"]) for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]]
+
+    usual = with_reads(node, lambda: sizes(5))[1]
+    found, reads = with_reads(node, lambda: sizes(10))
+    assert found == [3] * 5 and 0 < reads <= 6 * usual
+
+
+def test_a_reranked_branch_of_a_fusion_scores_few_more_points_for_short_groups(site):
+    """Each point's partner is far from it."""
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", RERANKED)
+    points = [{"id": n, "vector": {"small": [n], "large": [row]}, "payload": {"pair": n % 6_000}} for n, row in enumerate(ROWS.tolist())]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    reranked = {"prefetch": {"query": [0], "using": "small", "limit": 100}, "query": [ROWS[7].tolist()], "using": "large"}
+    body = {"prefetch": [reranked, {"query": [7], "using": "small"}], "query": {"fusion": "rrf"}, "group_by": "pair", "limit": 5}
+    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+    assert found[0]["id"] == 7 and found[0]["hits"][0]["score"] == 1
+    assert [[hit["id"] for hit in group["hits"]] for group in found] == [[group["id"], group["id"] + 6_000] for group in found]
+    assert len(found) == 5 and 0 < reads <= 400
+
+
 @pytest.mark.parametrize("has_index", [False, True])
 def test_a_search_for_more_groups_than_there_are_does_not_rescore_the_full_ones(site, has_index):
     start(node := site.node())

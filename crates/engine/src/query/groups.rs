@@ -35,8 +35,8 @@ use crate::{Engine, Error, ReadOptions, Scope};
 const HITS_FIRST: usize = 64;
 /// Factor by which the limit grows.
 const GROWTH: usize = 4;
-/// Hits that are looked through for groups before a filter leaves out the known ones, if there is no index of the field: then it
-/// reads all payloads.
+/// Without an index of the field, a filter that leaves out the known groups may have to read all payloads. So the limit first grows up to
+/// this many hits, for as long as that finds new groups.
 const HITS_UNFILTERED_MAX: usize = 4_096;
 /// Points whose groups are read at once. Each read prepares the query's filter, which may be long.
 const KEYS_POINTS_MAX: usize = 16_384;
@@ -138,14 +138,15 @@ impl Engine {
             return Box::pin(self.grouped_in_rounds(route, level, grouping, options)).await;
         }
         let unfiltered_max = if is_indexed(route, &grouping.path) { 0 } else { HITS_UNFILTERED_MAX };
-        let mut take = grouping.hit_count().max(HITS_FIRST);
+        let (mut take, mut known_count) = (grouping.hit_count().max(HITS_FIRST), None);
         let mut groups = loop {
             let found = self.keyed(route, &level, take, grouping, options).await?;
             let groups = grouping.groups(&found.hits)?;
             if found.count < take {
                 return Ok(groups);
             }
-            if groups.len() >= grouping.group_count || take >= unfiltered_max {
+            let has_found_more = known_count.replace(groups.len()) < Some(groups.len());
+            if groups.len() >= grouping.group_count || take >= unfiltered_max || !has_found_more {
                 break groups;
             }
             take = take.saturating_mul(GROWTH);

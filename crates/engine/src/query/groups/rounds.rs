@@ -1,8 +1,8 @@
 //! Groups the hits of a query that cannot simply be asked for more: one with prefetches, an MMR query or a sample.
 //!
 //! The query is repeated with wider prefetches for as long as its groups are not full. Later rounds score only the first points that each
-//! group can use, because one short group would otherwise make them score all that the widest prefetches find. They cannot do that if
-//! the scores come from a fusion: leaving out points would raise the ranks of the others.
+//! group can use, because one short group would otherwise make them score all that the widest prefetches find. If the scores come from a
+//! fusion, they also score the points of the first round again: leaving those out would raise the ranks of the others.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -32,6 +32,10 @@ struct Round<'a> {
     engine: &'a Engine,
     route: &'a CollectionRoute,
     options: ReadOptions,
+    /// The least limit of each prefetch.
+    limit_min: usize,
+    /// Whether the scores of the query depend on the ranks in its prefetches.
+    keeps_ranks: bool,
     /// It is `None` if every point is scored.
     missing: Option<&'a Missing<'a>>,
     /// This many times the groups and hits that are needed are scored.
@@ -42,7 +46,7 @@ impl Engine {
     pub(super) async fn grouped_in_rounds(
         &self,
         route: &CollectionRoute,
-        mut level: Level,
+        level: Level,
         grouping: &Grouping,
         options: ReadOptions,
     ) -> Result<Vec<HitsOfGroup>, Error> {
@@ -52,17 +56,19 @@ impl Engine {
         };
         let size = |groups: &[HitsOfGroup]| (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum::<usize>());
         let (mut groups, mut lists) = (Vec::new(), Lists::new());
-        let (mut limits, mut choice) = (PREFETCH_LIMITS.into_iter(), GROWTH);
-        limits.next().into_iter().for_each(|least| _ = widen_prefetches(&mut level, least));
+        let (mut limit_min, mut choice, keeps_ranks) = (PREFETCH_LIMITS[0], GROWTH, uses_ranks(&level));
         loop {
-            if uses_ranks(&level) {
+            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping));
+            if keeps_ranks {
                 lists.clear();
             }
-            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping));
-            let round = Round { engine: self, route, options, missing: missing.as_ref(), choice };
+            let round =
+                Round { engine: self, route, options, limit_min, keeps_ranks, missing: missing.as_ref(), choice };
             let (hits, is_past_threshold) = round.run(&level, limit, &mut lists).await?;
             let mut keyed = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
-            missing.iter().for_each(|missing| missing.leave_out_other_groups(&mut keyed));
+            if let Some(missing) = missing.as_ref().filter(|_| !keeps_ranks) {
+                missing.leave_out_other_groups(&mut keyed);
+            }
             let new = grouping.groups(&keyed)?;
             let passed_over = missing.map(|missing| missing.passed_over.into_inner()).unwrap_or_default();
             // MMR and a threshold on a fusion may drop earlier hits.
@@ -75,7 +81,9 @@ impl Engine {
             if Missing::new(&groups, grouping).lacks_hits_of(&passed_over) {
                 // The chosen points have failed a threshold, or they lack the vector.
                 choice = choice.saturating_mul(GROWTH * GROWTH);
-            } else if !limits.any(|least| widen_prefetches(&mut level, least)) {
+            } else if let Some(wider) = PREFETCH_LIMITS.into_iter().find(|wider| widens(&level, limit_min, *wider)) {
+                limit_min = wider;
+            } else {
                 return Ok(groups);
             }
         }
@@ -102,8 +110,9 @@ impl<'a> Round<'a> {
             // A formula reads no more than grouping does. It needs a point's score from every prefetch that has found it.
             let own = if matches!(level.core.ranking, Resolved::Formula(_)) { self.with_all_usable() } else { self };
             let lower = if level.prefetches.len() > 1 { own } else { self };
-            let below =
-                |prefetch: &'b Level| async move { lower.run(prefetch, prefetch.core.limit, &mut Lists::new()).await };
+            let below = |prefetch: &'b Level| async move {
+                lower.run(prefetch, limit_of(prefetch, self.limit_min), &mut Lists::new()).await
+            };
             let new = try_join_all(level.prefetches.iter().map(below)).await?;
             let are_all_past = new.iter().all(|(_, is_past)| *is_past);
             found.resize_with(new.len(), Vec::new);
@@ -127,7 +136,10 @@ impl<'a> Round<'a> {
     /// Restricts a search to the points that the groups can use. Without an index, that would read the payloads of the whole collection.
     fn narrowed(self, level: &Level) -> Result<Level, Error> {
         let mut level = level.clone();
-        if let Some(missing) = self.missing.filter(|missing| is_indexed(self.route, &missing.grouping.path)) {
+        if let Some(missing) = self.missing
+            && !self.keeps_ranks
+            && is_indexed(self.route, &missing.grouping.path)
+        {
             let own = level.core.filter.as_deref().cloned().unwrap_or_default();
             Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.merged(missing.filter())));
             quiver_meter::poll()?;
@@ -137,12 +149,18 @@ impl<'a> Round<'a> {
 
     /// Returns the lists with only the points that are chosen for the groups, if the level would score each of them.
     async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Lists>, Error> {
-        let scores_each = rescores(level) || matches!(level.core.ranking, Resolved::Mmr { .. });
-        let Some(missing) = self.missing.filter(|_| scores_each) else { return Ok(None) };
+        let is_thinned = match level.core.ranking {
+            Resolved::Nearest(_) | Resolved::Custom(_) => true,
+            Resolved::Formula(_) | Resolved::Mmr { .. } => !self.keeps_ranks,
+            _ => false,
+        };
+        let Some(missing) = self.missing.filter(|_| is_thinned) else { return Ok(None) };
         let mut thinned = Vec::with_capacity(lists.len());
         for (prefetch, list) in level.prefetches.iter().zip(lists) {
-            let keyed = self.engine.keys_of(self.route, prefetch, list, missing.grouping, self.options).await?.hits;
-            thinned.push(missing.choose(&keyed, self.choice)?);
+            let kept_count = if self.keeps_ranks { limit_of(prefetch, PREFETCH_LIMITS[0]) } else { 0 };
+            let (kept, rest) = list.split_at(kept_count.min(list.len()));
+            let keyed = self.engine.keys_of(self.route, prefetch, rest, missing.grouping, self.options).await?.hits;
+            thinned.push([kept, &missing.choose(&keyed, self.choice)?].concat());
         }
         Ok(Some(thinned))
     }
@@ -174,18 +192,18 @@ fn have_many_failed<'a>(mut candidates: impl Iterator<Item = &'a ScoredHit> + Cl
     candidates.clone().count() >= PREFETCH_LIMITS[0] / 2 && !candidates.any(|hit| passed.contains(&hit.point()))
 }
 
-/// Raises the limits of all prefetches below a level to `least`. Returns whether one was lower.
-fn widen_prefetches(level: &mut Level, least: usize) -> bool {
-    let mut is_changed = false;
-    for prefetch in &mut level.prefetches {
-        let is_mmr = matches!(prefetch.core.ranking, Resolved::Mmr { .. });
-        let own = if is_mmr { least.min(MMR_HITS_MAX) } else { least };
-        if prefetch.core.limit < own {
-            (Arc::make_mut(&mut prefetch.core).limit, is_changed) = (own, true);
-        }
-        is_changed |= widen_prefetches(prefetch, least);
-    }
-    is_changed
+/// Returns the limit of a prefetch in a round that raises all limits to `limit_min`.
+fn limit_of(prefetch: &Level, limit_min: usize) -> usize {
+    let is_mmr = matches!(prefetch.core.ranking, Resolved::Mmr { .. });
+    prefetch.core.limit.max(if is_mmr { limit_min.min(MMR_HITS_MAX) } else { limit_min })
+}
+
+/// Whether a prefetch below a level gets a higher limit if the least limit changes like this.
+fn widens(level: &Level, from: usize, to: usize) -> bool {
+    level
+        .prefetches
+        .iter()
+        .any(|prefetch| limit_of(prefetch, to) > limit_of(prefetch, from) || widens(prefetch, from, to))
 }
 
 /// What the groups of a round still lack.
