@@ -168,6 +168,11 @@ impl ConnectionState {
         CallUnderWay(Arc::clone(self))
     }
 
+    /// Returns whether a call is in flight.
+    pub fn has_calls(&self) -> bool {
+        self.calls.load(Ordering::Acquire) > 0
+    }
+
     /// Records that something is being written.
     pub fn record_write(&self) {
         let after = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -178,13 +183,13 @@ impl ConnectionState {
     /// later.
     pub fn poll_must_close(&self, context: &Context<'_>) -> bool {
         self.reader.register(context.waker());
-        self.must_close.load(Ordering::Acquire) && self.calls.load(Ordering::Acquire) == 0
+        self.must_close.load(Ordering::Acquire) && !self.has_calls()
     }
 
     /// Whether no call is in flight and nothing has been written for this long.
     fn is_idle_for(&self, time: Duration) -> bool {
         let written = Duration::from_millis(self.written_ms.load(Ordering::Acquire));
-        self.calls.load(Ordering::Acquire) == 0 && self.opened.elapsed().saturating_sub(written) >= time
+        !self.has_calls() && self.opened.elapsed().saturating_sub(written) >= time
     }
 
     /// Takes a place, or waits for one.

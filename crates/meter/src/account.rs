@@ -11,14 +11,17 @@ use crate::allocator::{note_announced, take_counts};
 use crate::current::{Entered, flush};
 use crate::{Budget, Refusal};
 
-/// A request that holds no more than this is never refused.
+/// A request that holds no more than this is refused only if there are very many such requests.
 const SMALL_BYTES: u64 = 256 << 10;
 
 /// If a thread has allocated and freed this much between two polls, it has held it all at once, and the allocator may keep it.
 const TRANSIENT_BYTES_MIN: u64 = 8 << 20;
 
-/// The budget counts in units of this size, so that most requests never touch what all threads share.
+/// The budget counts in units of this size, so that requests rarely touch what all threads share.
 const UNIT_BYTES: u64 = 64 << 10;
+
+/// The sum of the small requests is rounded up to units of this size. The first one also stands for the request's task and headers.
+const SMALL_UNIT_BYTES: u64 = 16 << 10;
 
 /// The memory of one request: what it has allocated and not freed, or what it has reserved if that is more. The memory is returned to
 /// the budget when the last clone is dropped.
@@ -48,6 +51,8 @@ struct State {
     published: u64,
     /// What was measured at that time.
     published_measured: u64,
+    /// What the sum of the small requests includes.
+    published_small: u64,
     /// What it held at its last successful check.
     admitted: u64,
     has_reserve: bool,
@@ -68,12 +73,20 @@ impl State {
             budget.change(std::mem::replace(&mut self.published, bytes), bytes);
             self.admitted = self.admitted.min(self.bytes());
         }
+        let small =
+            if self.bytes() <= SMALL_BYTES { self.bytes().max(1).next_multiple_of(SMALL_UNIT_BYTES) } else { 0 };
+        if small != self.published_small {
+            budget.change_small(std::mem::replace(&mut self.published_small, small), small);
+        }
     }
 
     /// Decides whether the request may hold `own` bytes.
     fn admit(&mut self, own: u64, budget: &Budget) -> Result<(), Refusal> {
-        if own > SMALL_BYTES && own > self.admitted {
-            budget.admit(own, own - self.published, &mut self.has_reserve)?;
+        let extra = if own > SMALL_BYTES { Some(own - self.published) } else { budget.crowd_bytes() };
+        if let Some(extra) = extra
+            && own.max(1) > self.admitted
+        {
+            budget.admit(own, extra, &mut self.has_reserve)?;
             self.admitted = self.bytes();
         }
         Ok(())
@@ -140,7 +153,7 @@ impl Account {
         self.0.state.lock().measured
     }
 
-    /// Returns whether it holds so little that it is never refused.
+    /// Returns whether it holds so little that larger requests cannot keep it from being served.
     pub fn is_small(&self) -> bool {
         self.0.state.lock().bytes() <= SMALL_BYTES
     }
@@ -218,8 +231,11 @@ impl Account {
 impl Drop for Shared {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        (state.measured, state.reserved, state.announced, state.spare, state.expected_peak) = (0, 0, 0, 0, 0);
-        state.publish(&self.budget);
+        if state.published > 0 {
+            self.budget.change_measured(state.published_measured, 0);
+            self.budget.change(state.published, 0);
+        }
+        self.budget.change_small(state.published_small, 0);
         if state.has_reserve {
             self.budget.return_reserve();
         }

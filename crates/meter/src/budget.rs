@@ -37,6 +37,8 @@ pub struct Budget {
     held_bytes: AtomicU64,
     /// The part of that which requests have allocated. The rest is reserved.
     measured_bytes: AtomicU64,
+    /// The sum of the small accounts. `held_bytes` misses most of it, because it is rounded down.
+    small_bytes: AtomicU64,
     /// How much more than `other_bytes` everything else may take, because reservations need not be resident yet.
     hidden_bytes: AtomicU64,
     /// What the process uses for everything else. That includes *garbage*: memory that requests have freed, and that the allocator has
@@ -192,6 +194,17 @@ impl Budget {
     /// Notes that an account has changed its size.
     pub(crate) fn change(&self, from: u64, to: u64) {
         self.held_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
+    }
+
+    /// Notes that a small account has changed its size.
+    pub(crate) fn change_small(&self, from: u64, to: u64) {
+        self.small_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
+    }
+
+    /// Returns what the small requests hold, if that is so much that they have to fit into the budget like any other.
+    pub(crate) fn crowd_bytes(&self) -> Option<u64> {
+        let exempt_bytes = (self.limit_bytes() / 32).max(4 * BUDGET_BYTES_MIN);
+        Some(self.small_bytes.load(Relaxed)).filter(|bytes| *bytes > exempt_bytes)
     }
 
     /// Notes that an account has allocated or freed memory.

@@ -97,6 +97,20 @@ fn one_large_request_at_a_time_may_use_the_last_quarter() {
 }
 
 #[test]
+fn a_crowd_of_small_requests_must_fit_into_the_budget() {
+    let budget = budget();
+    let admitted = |bytes: u64| -> Vec<Account> {
+        (0..10_000).map(|_| budget.open()).take_while(|account| account.reserve(bytes).is_ok()).collect()
+    };
+    assert_eq!(admitted(0).len(), 70 * 64);
+    assert_eq!(admitted(30 << 10).len(), 70 * 32);
+    let large = budget.open();
+    assert_eq!(large.reserve(70 * MIB), Ok(()));
+    let beside_it = admitted(30 << 10);
+    assert_eq!((beside_it.len(), budget.open().reserve(0)), (16 * 32, Err(Refusal::Busy)));
+}
+
+#[test]
 fn a_step_that_cannot_poll_is_refused_before_it_begins() {
     let budget = budget();
     for (mib, fits) in [(30, true), (40, false)] {

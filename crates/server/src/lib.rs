@@ -25,6 +25,7 @@ mod node_id;
 mod open_files;
 mod pod;
 mod resources;
+mod rest_buffer;
 mod serve;
 mod settings;
 mod traces;

@@ -15,14 +15,16 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use quiver_api::connections::{ConnectionLimit, ConnectionState};
+use quiver_meter::Budget;
 use quiver_runtime::task;
 use quiver_tls::{Accepted, Acceptor, Incoming};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
 use super::Failure;
+use super::rest_buffer::RestBuffer;
 
 /// An HTTP/1 connection without a request is closed after this time. Load balancers reuse idle connections for up to 60
 /// s (AWS, nginx) or 600 s (Google Cloud), and a request is lost if the server closes the connection at that moment.
@@ -37,10 +39,6 @@ const BACKLOG: u32 = 4096;
 
 /// Concurrent calls on one HTTP/2 connection. All of them may be cancelled before they are processed.
 const HTTP2_STREAMS_MAX: u32 = 256;
-
-/// hyper doubles the buffer of an HTTP/1 connection whenever a read fills it, and keeps it while the connection is idle. Reads of this size
-/// never fill 32 KiB. Its own setting for the buffer would also limit the length of a URL and the headers.
-const REST_READ_BYTES_MAX: u64 = (32 << 10) - 1;
 
 /// A bound socket with a limited number of connections.
 pub(super) struct Listener {
@@ -101,7 +99,8 @@ pub(super) struct Connection {
     stream: Accepted,
     open: metrics::Gauge,
     state: Arc<ConnectionState>,
-    read_bytes_max: u64,
+    /// gRPC connections have none.
+    rest_buffer: Option<RestBuffer>,
 }
 
 impl Connection {
@@ -121,7 +120,12 @@ impl Connection {
         };
         let open = metrics::gauge!("open_connections", "transport" => transport);
         open.increment(1);
-        Connection { stream, open, state, read_bytes_max: u64::MAX }
+        Connection { stream, open, state, rest_buffer: None }
+    }
+
+    fn record_write(&mut self) {
+        self.state.record_write();
+        self.rest_buffer.iter_mut().for_each(RestBuffer::end_head);
     }
 }
 
@@ -141,10 +145,14 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let bytes_max = self.read_bytes_max;
-        match Pin::new(&mut (&mut self.stream).take(bytes_max)).poll_read(cx, buf) {
+        let Connection { stream, state, rest_buffer, .. } = &mut *self;
+        let read = match rest_buffer {
+            Some(rest_buffer) => rest_buffer.poll_read(stream, cx, buf, state.has_calls()),
+            None => Pin::new(stream).poll_read(cx, buf),
+        };
+        match read {
             // Reported as closed by the client, which ends the connection.
-            Poll::Pending if self.state.poll_must_close(cx) => Poll::Ready(Ok(())),
+            Poll::Pending if state.poll_must_close(cx) => Poll::Ready(Ok(())),
             read => read,
         }
     }
@@ -152,7 +160,7 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.state.record_write();
+        self.record_write();
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -166,7 +174,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.state.record_write();
+        self.record_write();
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
     fn is_write_vectored(&self) -> bool {
@@ -176,7 +184,12 @@ impl AsyncWrite for Connection {
 
 /// Serves HTTP/1 and HTTP/2 on `listener` until `stop`, then returns when all requests in flight have been answered. Each
 /// request uses the router that is current when it arrives.
-pub(super) async fn serve_rest(mut listener: Listener, router: Arc<ArcSwap<Router>>, stop: impl Future<Output = ()>) {
+pub(super) async fn serve_rest(
+    mut listener: Listener,
+    router: Arc<ArcSwap<Router>>,
+    budget: Arc<Budget>,
+    stop: impl Future<Output = ()>,
+) {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
     builder
@@ -192,7 +205,7 @@ pub(super) async fn serve_rest(mut listener: Listener, router: Arc<ArcSwap<Route
             connection = listener.accept() => connection,
             () = &mut stop => break,
         };
-        connection.read_bytes_max = REST_READ_BYTES_MAX;
+        connection.rest_buffer = Some(RestBuffer::new(Arc::clone(&budget)));
         let (router, state) = (router.clone(), connection.connect_info());
         let service = service_fn(move |mut request: axum::http::Request<hyper::body::Incoming>| {
             let (router, call) = (Router::clone(&router.load()), state.begin_call());
@@ -224,7 +237,7 @@ mod tests {
     use quiver_service::Need;
     use quiver_tls::Certificates;
     use quiver_tls::testing::self_signed;
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::Notify;
 
     use super::*;
@@ -243,7 +256,12 @@ mod tests {
         };
         let served = Router::new().route("/", get("quick")).route("/slow", get(slow)).layer(from_fn(serve_admitted));
         let router = served.route("/health", get("healthy"));
-        tokio::spawn(serve_rest(listener, Arc::new(ArcSwap::from_pointee(router)), std::future::pending()));
+        tokio::spawn(serve_rest(
+            listener,
+            Arc::new(ArcSwap::from_pointee(router)),
+            Arc::default(),
+            std::future::pending(),
+        ));
         (address, finish)
     }
 

@@ -106,7 +106,8 @@ async fn serve(
         task::spawn(advice.log_later(waiting.clone()));
     }
     let router = Arc::new(ArcSwap::from_pointee(starting(waiting, advice)));
-    let rest = task::spawn_on(serve_rest(rest, router.clone(), until(stopped.clone())), clients);
+    let rest =
+        task::spawn_on(serve_rest(rest, router.clone(), Arc::clone(memory.budget()), until(stopped.clone())), clients);
     let opening = async {
         let settings = service_settings(&config, &memory, models::load(&config).await?, pod);
         let storage = &config.storage;

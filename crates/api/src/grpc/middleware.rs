@@ -117,6 +117,10 @@ impl Middleware {
         only_gzip_for_gzip(request.headers_mut());
         // Counted until the call is answered.
         let memory = Arc::new(self.state.service.memory().request());
+        // The call takes memory even if its message never arrives.
+        if let Err(refused) = memory.add_body(0) {
+            return refusal(refused.into());
+        }
         let (of_body, idle_max) = (Arc::clone(&memory), self.state.idle_max);
         let request = request.map(|body| Body::new(LimitedBody::new(body, of_body, idle_max)));
         // Anyone may call a health check, and must not be able to fill the node's list of warnings with it.

@@ -89,8 +89,8 @@ const SERVICES: [&str; 5] = [
 /// a round trip per 20 vectors of 768 dimensions.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The size of HTTP/2 frames; the default is 16 KiB.
-const FRAME_BYTES_MAX: u32 = 1 << 20;
+/// The size of HTTP/2 frames. Each connection keeps a buffer for its largest one, and no request is charged for that.
+const FRAME_BYTES_MAX: u32 = 16 << 10;
 /// Concurrent calls on one connection; further ones wait. All of them may be reset by the client before they are
 /// accepted.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
