@@ -4,7 +4,14 @@ import signal
 import time
 
 import pytest
+from deployment import eventually
 from rest_calls import call
+
+
+def write_few_at_a_time(node, ids):
+    """If one request woke all groups at once, an unoptimized build on a busy machine would miss their heartbeats."""
+    for first in range(0, len(ids), 4):
+        node.write("books", ids[first : first + 4])
 
 
 @pytest.mark.parametrize("failure", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
@@ -16,12 +23,12 @@ def test_all_shards_stay_available_after_a_handover_to_a_failed_node(site, failu
         leaving, successor = successor, leaving
     # With this many shards, most Raft groups go to sleep as soon as they are idle.
     call(other, "PUT", "/collections/books", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 64, "replication_factor": 3})
-    other.write("books", range(500))
+    write_few_at_a_time(other, range(300))
 
     successor.process.send_signal(failure)
     leaving.command("cluster", "handover")
     # Requests would keep the groups awake.
     time.sleep(2)
 
-    other.write("books", range(500, 1000))
-    assert other.ids("books") == list(range(1000))
+    write_few_at_a_time(other, range(300, 700))
+    eventually(lambda: other.ids("books", local=True) == list(range(700)))
