@@ -177,6 +177,26 @@ def test_a_reranked_branch_of_a_fusion_scores_few_more_points_for_short_groups(s
     assert [[hit["id"] for hit in group["hits"]] for group in found] == [[group["id"], group["id"] + 6_000] for group in found]
     assert len(found) == 5 and 0 < reads <= 400
 
+    thresholds = [reranked | {"score_threshold": 0.001}, {"query": [7], "using": "small", "score_threshold": 1.5}]
+    for change in [{"score_threshold": 0.9}, {"prefetch": thresholds}]:
+        request = body | change
+        found, reads = with_reads(node, lambda body=request: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+        assert found[0]["id"] == 7 and len(found) < 5 and 0 < reads <= 200, change
+
+
+@pytest.mark.parametrize("fusion", ["rrf", "dbsf"])
+def test_groups_of_a_fusion_of_reranked_branches_are_filled(site, fusion):
+    start(node := site.node())
+    vector, rng = {"size": 4, "distance": "Dot"}, np.random.default_rng(0)
+    call(node, "PUT", "/collections/c", {"vectors": dict.fromkeys("abc", vector), "hnsw_config": {"m": 0}})
+    rows = rng.standard_normal((3_000, 3, 4)).tolist()
+    points = [{"id": n, "vector": dict(zip("abc", row, strict=True)), "payload": {"document": n // 3}} for n, row in enumerate(rows)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    for first, second in rng.standard_normal((8, 2, 4)).tolist():
+        prefetch = [{"prefetch": {"query": first, "using": name}, "query": second, "using": "c"} for name in "ab"]
+        body = {"prefetch": prefetch, "query": {"fusion": fusion}, "group_by": "document"}
+        assert [len(group["hits"]) for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [3] * 10
+
 
 @pytest.mark.parametrize("has_index", [False, True])
 def test_a_search_for_more_groups_than_there_are_does_not_rescore_the_full_ones(site, has_index):

@@ -1,15 +1,16 @@
 //! Groups the hits of a query that cannot simply be asked for more: one with prefetches, an MMR query or a sample.
 //!
 //! The query is repeated with wider prefetches for as long as its groups are not full. Later rounds score only the first points that each
-//! group can use, because one short group would otherwise make them score all that the widest prefetches find. If the scores come from a
-//! fusion, they also score the points of the first round again: leaving those out would raise the ranks of the others.
+//! group can use, because one short group would otherwise make them score all that the widest prefetches find. Below RRF, they also score
+//! the points of the first round again: leaving those out would raise the ranks of the others. Below DBSF, they score all points, because
+//! it scales each list by its mean and deviation.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
-use quiver_model::query::GroupId;
+use quiver_model::query::{Fusion, GroupId};
 use quiver_model::{Condition, Filter, PointId};
 
 use super::{GROWTH, Grouping, HitsOfGroup, Keyed, in_groups, is_indexed, outside_groups};
@@ -25,6 +26,14 @@ const MMR_HITS_MAX: usize = 1_000;
 
 /// The hits of each prefetch of a level.
 type Lists = Vec<Vec<ScoredHit>>;
+
+/// The hits of the prefetches that a level scores in a later round.
+#[derive(Default)]
+struct Thinned {
+    lists: Lists,
+    /// Whether the groups could have used others too.
+    has_passed_over: bool,
+}
 
 /// What all levels share in one round.
 #[derive(Clone, Copy)]
@@ -56,26 +65,26 @@ impl Engine {
         };
         let size = |groups: &[HitsOfGroup]| (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum::<usize>());
         let (mut groups, mut lists) = (Vec::new(), Lists::new());
-        let (mut limit_min, mut choice, keeps_ranks) = (PREFETCH_LIMITS[0], GROWTH, uses_ranks(&level));
+        let (mut limit_min, mut choice) = (PREFETCH_LIMITS[0], GROWTH);
+        let keeps_ranks = is_scored_by(&level, |_| true);
+        let scores_all = is_scored_by(&level, |fusion| !matches!(fusion, Fusion::Rrf { .. }));
         loop {
-            let missing = (!lists.is_empty()).then(|| Missing::new(&groups, grouping));
+            let missing = (!lists.is_empty() && !scores_all).then(|| Missing::new(&groups, grouping));
             if keeps_ranks {
                 lists.clear();
             }
             let round =
                 Round { engine: self, route, options, limit_min, keeps_ranks, missing: missing.as_ref(), choice };
-            let (hits, is_past_threshold) = round.run(&level, limit, &mut lists).await?;
+            let (hits, is_last) = round.run(&level, limit, &mut lists).await?;
             let mut keyed = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
-            if let Some(missing) = missing.as_ref().filter(|_| !keeps_ranks) {
-                missing.leave_out_other_groups(&mut keyed);
-            }
+            missing.iter().for_each(|missing| missing.leave_out_other_groups(&mut keyed));
             let new = grouping.groups(&keyed)?;
             let passed_over = missing.map(|missing| missing.passed_over.into_inner()).unwrap_or_default();
             // MMR and a threshold on a fusion may drop earlier hits.
             if size(&new) >= size(&groups) {
                 groups = new;
             }
-            if is_past_threshold || size(&groups).1 == grouping.hit_count() {
+            if is_last || size(&groups).1 == grouping.hit_count() {
                 return Ok(groups);
             }
             if Missing::new(&groups, grouping).lacks_hits_of(&passed_over) {
@@ -91,7 +100,7 @@ impl Engine {
 }
 
 impl<'a> Round<'a> {
-    /// Returns the best hits of a level, and whether wider prefetches are unlikely to add any that pass the thresholds. What its
+    /// Returns the best hits of a level, and whether further rounds are unlikely to add any. What its
     /// prefetches find is appended to `found`, because a wider sample, for example, need not have the earlier hits.
     fn run<'b>(
         self,
@@ -105,7 +114,11 @@ impl<'a> Round<'a> {
         let (Round { engine, route, options, .. }, page) = (self, Page { offset: 0, limit });
         Box::pin(async move {
             if level.prefetches.is_empty() {
-                return Ok((engine.run_level(route, &self.narrowed(level)?, page, options).await?, false));
+                let hits = engine.run_level(route, &self.narrowed(level)?, page, options).await?;
+                // These drop repeated IDs after they have applied the limit.
+                let is_last =
+                    hits.len() < limit && !matches!(level.core.ranking, Resolved::Mmr { .. } | Resolved::Sample);
+                return Ok((hits, is_last));
             }
             // A formula reads no more than grouping does. It needs a point's score from every prefetch that has found it.
             let own = if matches!(level.core.ranking, Resolved::Formula(_)) { self.with_all_usable() } else { self };
@@ -114,17 +127,17 @@ impl<'a> Round<'a> {
                 lower.run(prefetch, limit_of(prefetch, self.limit_min), &mut Lists::new()).await
             };
             let new = try_join_all(level.prefetches.iter().map(below)).await?;
-            let are_all_past = new.iter().all(|(_, is_past)| *is_past);
+            let are_all_last = new.iter().all(|(_, is_last)| *is_last);
             found.resize_with(new.len(), Vec::new);
             found.iter_mut().zip(new).for_each(|(list, (new, _))| append_new(list, new));
             let thinned = own.thinned(level, found).await?;
-            let lists = thinned.as_ref().unwrap_or(found);
+            let (lists, has_passed_over) =
+                thinned.as_ref().map_or((&*found, false), |it| (&it.lists, it.has_passed_over));
             let hits = engine.rank(route, level, lists, page, options).await?;
-            let worse_halves = lists.iter().flat_map(|list| &list[list.len() / 2..]);
             // If the limit has cut the hits, the missing ones need not have failed.
-            let has_threshold = rescores(level) && level.core.score_threshold.is_some() && hits.len() < limit;
-            let is_past = are_all_past || (has_threshold && have_many_failed(worse_halves, &hits));
-            Ok((engine.with_prefetch_scores(route, level, hits, found)?, is_past))
+            let is_last =
+                (are_all_last && !has_passed_over) || (hits.len() < limit && is_past_threshold(level, lists, &hits));
+            Ok((engine.with_prefetch_scores(route, level, hits, found)?, is_last))
         })
     }
 
@@ -148,34 +161,33 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the lists with only the points that are chosen for the groups, if the level would score each of them.
-    async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Lists>, Error> {
+    async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Thinned>, Error> {
         let is_thinned = match level.core.ranking {
             Resolved::Nearest(_) | Resolved::Custom(_) => true,
             Resolved::Formula(_) | Resolved::Mmr { .. } => !self.keeps_ranks,
             _ => false,
         };
         let Some(missing) = self.missing.filter(|_| is_thinned) else { return Ok(None) };
-        let mut thinned = Vec::with_capacity(lists.len());
+        let mut thinned = Thinned::default();
         for (prefetch, list) in level.prefetches.iter().zip(lists) {
             let kept_count = if self.keeps_ranks { limit_of(prefetch, PREFETCH_LIMITS[0]) } else { 0 };
             let (kept, rest) = list.split_at(kept_count.min(list.len()));
             let keyed = self.engine.keys_of(self.route, prefetch, rest, missing.grouping, self.options).await?.hits;
-            thinned.push([kept, &missing.choose(&keyed, self.choice)?].concat());
+            let (chosen, has_passed_over) = missing.choose(&keyed, self.choice)?;
+            thinned.lists.push([kept, &chosen].concat());
+            thinned.has_passed_over |= has_passed_over;
         }
         Ok(Some(thinned))
     }
 }
 
-/// Whether a level gives each hit of its prefetches a new score that does not depend on the other hits.
-fn rescores(level: &Level) -> bool {
-    matches!(level.core.ranking, Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_))
-}
-
-/// Whether the scores of a level may depend on which other points its prefetches have found.
-fn uses_ranks(level: &Level) -> bool {
-    match level.core.ranking {
-        Resolved::Fusion(_) => true,
-        Resolved::Formula(_) => level.prefetches.iter().any(uses_ranks),
+/// Whether the scores of a level come from a fusion of this kind.
+fn is_scored_by(level: &Level, is_of_kind: fn(&Fusion) -> bool) -> bool {
+    match &level.core.ranking {
+        Resolved::Fusion(fusion) if is_of_kind(fusion) => true,
+        Resolved::Fusion(_) | Resolved::Formula(_) => {
+            level.prefetches.iter().any(|below| is_scored_by(below, is_of_kind))
+        }
         _ => false,
     }
 }
@@ -186,10 +198,19 @@ fn append_new(list: &mut Vec<ScoredHit>, mut new: Vec<ScoredHit>) {
     list.extend(new);
 }
 
-/// Whether there are enough candidates to judge by, and none of them is among the `hits`.
-fn have_many_failed<'a>(mut candidates: impl Iterator<Item = &'a ScoredHit> + Clone, hits: &[ScoredHit]) -> bool {
-    let passed: HashSet<_> = hits.iter().map(ScoredHit::point).collect();
-    candidates.clone().count() >= PREFETCH_LIMITS[0] / 2 && !candidates.any(|hit| passed.contains(&hit.point()))
+/// Whether so many candidates have failed the threshold of a level that later ones are unlikely to pass it.
+fn is_past_threshold(level: &Level, lists: &Lists, hits: &[ScoredHit]) -> bool {
+    const FAILED_MIN: usize = PREFETCH_LIMITS[0] / 2;
+    match level.core.ranking {
+        _ if level.core.score_threshold.is_none() => false,
+        Resolved::Fusion(_) => lists.iter().any(|list| list.len() / 2 >= FAILED_MIN.max(hits.len())),
+        Resolved::Nearest(_) | Resolved::Custom(_) | Resolved::Formula(_) => {
+            let passed: HashSet<_> = hits.iter().map(ScoredHit::point).collect();
+            let mut worse_halves = lists.iter().flat_map(|list| &list[list.len() / 2..]);
+            worse_halves.clone().count() >= FAILED_MIN && !worse_halves.any(|hit| passed.contains(&hit.point()))
+        }
+        _ => false,
+    }
 }
 
 /// Returns the limit of a prefetch in a round that raises all limits to `limit_min`.
@@ -242,11 +263,12 @@ impl<'a> Missing<'a> {
     }
 
     /// Returns the hits of a prefetch that are worth scoring: as many usable ones as the first round scores, and after those only the first
-    /// few of each short group and of the first few new groups.
-    fn choose(&self, hits: &Keyed, choice: usize) -> Result<Vec<ScoredHit>, Error> {
+    /// few of each short group and of the first few new groups. It also returns whether it has passed over a usable one.
+    fn choose(&self, hits: &Keyed, choice: usize) -> Result<(Vec<ScoredHit>, bool), Error> {
         let [size_max, mut new_left] = [self.grouping.group_size, self.new_count].map(|n| n.saturating_mul(choice));
         let mut sizes: HashMap<&GroupId, usize> = self.short.iter().map(|id| (*id, 0)).collect();
         let (mut chosen, mut usable_count, mut passed_over) = (Vec::new(), 0, self.passed_over.lock());
+        let mut has_passed_over = false;
         for (hit, own) in hits {
             quiver_meter::poll()?;
             let mut open = own.iter().filter(|id| self.is_open(id)).peekable();
@@ -254,6 +276,7 @@ impl<'a> Missing<'a> {
             let has_room = |id| sizes.get(id).map_or(new_left > 0, |size| *size < size_max);
             let is_early = open.peek().is_some() && usable_count <= PREFETCH_LIMITS[0];
             if !(is_early || self.kept.contains(&hit.id) || open.clone().any(has_room)) {
+                has_passed_over |= open.peek().is_some();
                 passed_over.extend(open.cloned());
                 continue;
             }
@@ -263,7 +286,7 @@ impl<'a> Missing<'a> {
             }
             chosen.push(hit.clone());
         }
-        Ok(chosen)
+        Ok((chosen, has_passed_over))
     }
 
     /// Returns a filter that all points pass that the groups can use.
