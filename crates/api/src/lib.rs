@@ -14,6 +14,7 @@ pub mod checks;
 pub mod connections;
 mod copies;
 mod counts;
+mod early_body;
 mod expiry;
 mod headers;
 mod polled;

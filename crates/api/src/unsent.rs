@@ -27,28 +27,39 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the body with its memory charged for as long as the process holds it. It is dropped at once if unread responses take too much
-/// memory, and its own connection is one of those that do not read.
-pub(crate) fn charged(body: Body, account: Account, connection: Option<Arc<ConnectionState>>) -> Body {
+/// memory, and its own connection is one of those that do not read. `encoder_bytes` is the memory of what will compress it.
+pub(crate) fn charged(
+    body: Body,
+    encoder_bytes: u64,
+    account: Account,
+    connection: Option<Arc<ConnectionState>>,
+) -> Body {
     let budget = Arc::clone(account.budget());
-    if budget.is_congested() && connection.as_ref().is_some_and(|one| one.unsent_bytes.load(Relaxed) > BEHIND_BYTES) {
+    let is_congested = budget.is_congested();
+    if is_congested && connection.as_ref().is_some_and(|one| one.unsent_bytes.load(Relaxed) > BEHIND_BYTES) {
         return Body::from_stream(futures::stream::iter([Err::<Bytes, _>(NOT_READ)]));
     }
-    let (bytes, body) = match account.is_small() {
+    let (bytes, body) = match account.is_small() && !is_congested {
         true => (account.bytes(), body),
-        false => (PIECE_BYTES as u64, Body::new(Unsent::new(body, account))),
+        false => (account.bytes().min(PIECE_BYTES as u64), Body::new(Unsent::new(body, account))),
     };
     connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_add(bytes, Relaxed));
-    Body::new(Counted { body, count: Arc::new(Count { transit: budget.in_transit(bytes), connection }) })
+    Body::new(Counted {
+        body,
+        count: Arc::new(Count { bytes, _transit: budget.in_transit(bytes + encoder_bytes), connection }),
+    })
 }
 
 struct Count {
-    transit: InTransit,
+    /// What its connection counts.
+    bytes: u64,
+    _transit: InTransit,
     connection: Option<Arc<ConnectionState>>,
 }
 
 impl Drop for Count {
     fn drop(&mut self) {
-        self.connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_sub(self.transit.bytes(), Relaxed));
+        self.connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_sub(self.bytes, Relaxed));
     }
 }
 
@@ -87,7 +98,7 @@ impl HttpBody for Counted {
     }
 }
 
-/// The body of a large response. Its state is `None` once it has been dropped, and is locked only while a piece is made.
+/// The body of a response that may be dropped. Its state is `None` once it has been dropped, and is locked only while a piece is made.
 struct Unsent(Arc<Mutex<Option<State>>>);
 
 struct State {

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 
 use crate::allocator::{note_announced, take_counts};
+use crate::budget::SmallBytes;
 use crate::current::{Entered, flush};
 use crate::{Budget, Refusal};
 
@@ -51,8 +52,7 @@ struct State {
     published: u64,
     /// What was measured at that time.
     published_measured: u64,
-    /// What the sum of the small requests includes.
-    published_small: u64,
+    published_small: SmallBytes,
     /// What it held at its last successful check.
     admitted: u64,
     has_reserve: bool,
@@ -73,8 +73,10 @@ impl State {
             budget.change(std::mem::replace(&mut self.published, bytes), bytes);
             self.admitted = self.admitted.min(self.bytes());
         }
-        let small =
-            if self.bytes() <= SMALL_BYTES { self.bytes().max(1).next_multiple_of(SMALL_UNIT_BYTES) } else { 0 };
+        let small = match self.bytes() {
+            own @ ..=SMALL_BYTES => SmallBytes { all: own.max(1).next_multiple_of(SMALL_UNIT_BYTES), held: bytes },
+            _ => SmallBytes::default(),
+        };
         if small != self.published_small {
             budget.change_small(std::mem::replace(&mut self.published_small, small), small);
         }
@@ -82,10 +84,8 @@ impl State {
 
     /// Decides whether the request may hold `own` bytes.
     fn admit(&mut self, own: u64, budget: &Budget) -> Result<(), Refusal> {
-        let extra = if own > SMALL_BYTES { Some(own - self.published) } else { budget.crowd_bytes() };
-        if let Some(extra) = extra
-            && own.max(1) > self.admitted
-        {
+        if (own > SMALL_BYTES || budget.is_crowded()) && own.max(1) > self.admitted {
+            let extra = if own > SMALL_BYTES { own - self.published } else { budget.crowd_bytes() };
             budget.admit(own, extra, &mut self.has_reserve)?;
             self.admitted = self.bytes();
         }
@@ -235,7 +235,7 @@ impl Drop for Shared {
             self.budget.change_measured(state.published_measured, 0);
             self.budget.change(state.published, 0);
         }
-        self.budget.change_small(state.published_small, 0);
+        self.budget.change_small(state.published_small, SmallBytes::default());
         if state.has_reserve {
             self.budget.return_reserve();
         }

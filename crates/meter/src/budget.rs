@@ -37,8 +37,9 @@ pub struct Budget {
     held_bytes: AtomicU64,
     /// The part of that which requests have allocated. The rest is reserved.
     measured_bytes: AtomicU64,
-    /// The sum of the small accounts. `held_bytes` misses most of it, because it is rounded down.
+    /// The sums of the [`SmallBytes`] of all accounts.
     small_bytes: AtomicU64,
+    small_held_bytes: AtomicU64,
     /// How much more than `other_bytes` everything else may take, because reservations need not be resident yet.
     hidden_bytes: AtomicU64,
     /// What the process uses for everything else. That includes *garbage*: memory that requests have freed, and that the allocator has
@@ -60,17 +61,19 @@ pub struct Budget {
     pub(crate) allocated_bytes: AtomicU64,
 }
 
+/// What a small account holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SmallBytes {
+    pub(crate) all: u64,
+    /// The part that [`Budget::held_bytes`] includes.
+    pub(crate) held: u64,
+}
+
 /// Counts a response, or the part of one that its connection buffers, until this is dropped.
 #[derive(Debug)]
 pub struct InTransit {
     budget: Arc<Budget>,
     bytes: u64,
-}
-
-impl InTransit {
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
 }
 
 impl Drop for InTransit {
@@ -197,14 +200,21 @@ impl Budget {
     }
 
     /// Notes that a small account has changed its size.
-    pub(crate) fn change_small(&self, from: u64, to: u64) {
-        self.small_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
+    pub(crate) fn change_small(&self, from: SmallBytes, to: SmallBytes) {
+        self.small_bytes.fetch_add(to.all.wrapping_sub(from.all), Relaxed);
+        if from.held != to.held {
+            self.small_held_bytes.fetch_add(to.held.wrapping_sub(from.held), Relaxed);
+        }
     }
 
-    /// Returns what the small requests hold, if that is so much that they have to fit into the budget like any other.
-    pub(crate) fn crowd_bytes(&self) -> Option<u64> {
-        let exempt_bytes = (self.limit_bytes() / 32).max(4 * BUDGET_BYTES_MIN);
-        Some(self.small_bytes.load(Relaxed)).filter(|bytes| *bytes > exempt_bytes)
+    /// Returns whether small requests and unsent responses take so much together that small requests have to fit into the budget too.
+    pub fn is_crowded(&self) -> bool {
+        self.small_bytes.load(Relaxed) + self.transit_bytes() > (self.limit_bytes() / 32).max(4 * BUDGET_BYTES_MIN)
+    }
+
+    /// Returns what small requests and unsent responses take beyond [`Budget::held_bytes`].
+    pub(crate) fn crowd_bytes(&self) -> u64 {
+        self.small_bytes.load(Relaxed).saturating_sub(self.small_held_bytes.load(Relaxed)) + self.transit_bytes()
     }
 
     /// Notes that an account has allocated or freed memory.

@@ -104,6 +104,10 @@ fn a_crowd_of_small_requests_must_fit_into_the_budget() {
     };
     assert_eq!(admitted(0).len(), 70 * 64);
     assert_eq!(admitted(30 << 10).len(), 70 * 32);
+    assert_eq!(admitted(160 << 10).len(), 70 * 32 / 5);
+    let unsent = budget.in_transit(60 * MIB);
+    assert_eq!(admitted(0).len(), 10 * 64);
+    drop(unsent);
     let large = budget.open();
     assert_eq!(large.reserve(70 * MIB), Ok(()));
     let beside_it = admitted(30 << 10);

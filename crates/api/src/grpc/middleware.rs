@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quiver_meter::Budget;
 use quiver_proto::codec::inspected;
 use quiver_service::{CallTrace, Caller, Need, Service, with_trace_or};
 use tonic::body::Body;
@@ -24,11 +25,15 @@ use super::status::grpc_status;
 use super::unknown_fields;
 use crate::auth::{self, Keys};
 use crate::connections::{self, ConnectionState};
+use crate::early_body;
 use crate::large_responses::{self, LargeBody};
 use crate::plan::{self, PLAN_HEADER};
 use crate::responses::{ResponseEvent, Responses};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
 use crate::unsent;
+
+/// Calls that need no key have a budget of their own. So health checks succeed under any load, and cannot crowd out other calls.
+const KEYLESS_BYTES: u64 = 16 << 20;
 
 /// The tower service that wraps all gRPC services. Shared by all connections.
 #[derive(Clone)]
@@ -41,6 +46,7 @@ struct State {
     keys: Keys,
     refuses_unknown_fields: bool,
     service: Service,
+    keyless_budget: Arc<Budget>,
     methods: HashMap<&'static str, Need>,
     idle_max: Duration,
     responses: Responses,
@@ -56,10 +62,9 @@ impl Middleware {
         idle_max: Duration,
         responses: Responses,
     ) -> Middleware {
-        Middleware {
-            routes,
-            state: Arc::new(State { keys, refuses_unknown_fields, service, methods: methods(), idle_max, responses }),
-        }
+        let (keyless_budget, methods) = (Arc::new(Budget::new(KEYLESS_BYTES)), methods());
+        let state = State { keys, refuses_unknown_fields, service, keyless_budget, methods, idle_max, responses };
+        Middleware { routes, state: Arc::new(state) }
     }
 
     async fn answer(self, request: Request<Body>) -> Response<Body> {
@@ -81,7 +86,8 @@ impl Middleware {
             collection,
         };
         let given_up = |call: CallTrace| state.responses.tell(event(Code::Cancelled, None), origin.as_ref(), &call);
-        let account = state.service.memory().budget().open();
+        let budget = if need == Need::Nothing { &state.keyless_budget } else { state.service.memory().budget() };
+        let account = budget.open();
         let responding = pin!(with_trace_or(started, self.respond(method, need, request), given_up));
         let (mut response, seen) = account.run_future(responding).await;
         if explains && let Ok(value) = HeaderValue::from_str(&plan::header(&seen.plan.clone().for_caller())) {
@@ -97,32 +103,32 @@ impl Middleware {
         if code != Code::Ok {
             return response;
         }
-        response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), account, connection)))
+        response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), 0, account, connection)))
     }
 
-    async fn respond(mut self, method: &'static str, need: Need, mut request: Request<Body>) -> Response<Body> {
-        let (headers, extensions) = (request.headers(), request.extensions());
+    async fn respond(mut self, method: &'static str, need: Need, request: Request<Body>) -> Response<Body> {
+        let (mut parts, mut body) = request.into_parts();
         let service = async {
-            let caller = self.state.caller(need, headers)?;
-            connections::admit(extensions, need).await?;
+            let caller = self.state.caller(need, &parts.headers)?;
+            connections::admit(&parts.extensions, need).await?;
             Ok::<_, ApiError>(self.state.service.for_caller(caller).await?)
         };
         // Handlers get it from nowhere else.
-        match service.await {
+        match early_body::charged_during(pin!(service), Some(&mut body), Body::new).await {
             Ok(service) => {
-                request.extensions_mut().insert(service);
+                parts.extensions.insert(service);
             }
             Err(refused) => return refusal(refused),
         }
-        only_gzip_for_gzip(request.headers_mut());
+        only_gzip_for_gzip(&mut parts.headers);
         // Counted until the call is answered.
         let memory = Arc::new(self.state.service.memory().request());
         // The call takes memory even if its message never arrives.
         if let Err(refused) = memory.add_body(0) {
             return refusal(refused.into());
         }
-        let (of_body, idle_max) = (Arc::clone(&memory), self.state.idle_max);
-        let request = request.map(|body| Body::new(LimitedBody::new(body, of_body, idle_max)));
+        let body = LimitedBody::new(body, Arc::clone(&memory), self.state.idle_max);
+        let request = Request::from_parts(parts, Body::new(body));
         // Anyone may call a health check, and must not be able to fill the node's list of warnings with it.
         let checked = (need != Need::Nothing).then_some(method);
         let unknown_fields = unknown_fields::Check::new(checked, self.state.refuses_unknown_fields);

@@ -92,8 +92,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The size of HTTP/2 frames. Each connection keeps a buffer for its largest one, and no request is charged for that.
 const FRAME_BYTES_MAX: u32 = 16 << 10;
 /// Concurrent calls on one connection; further ones wait. All of them may be reset by the client before they are
-/// accepted.
-const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
+/// accepted. An idle connection keeps about 1 KiB for each call that it has had at once.
+const STREAMS_PER_CONNECTION_MAX: u32 = 256;
 /// An idle connection is pinged at this interval, and closed if the answer takes longer than the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);

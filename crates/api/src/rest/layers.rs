@@ -32,7 +32,7 @@ use super::{Rest, RestSettings, cross_origin};
 use crate::responses::{CLIENT_GONE, NO_ROUTE, ResponseEvent};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
 use crate::unsent;
-use crate::{auth, connections};
+use crate::{auth, connections, early_body};
 
 const APPLIED_INDEX: HeaderName = HeaderName::from_static(APPLIED_INDEX_HEADER);
 
@@ -44,6 +44,9 @@ const ONE_PACKET_BYTES: u64 = 1400;
 
 /// Smaller search results are not compressed. For ten payloads of 1 KB, gzip would take more CPU time than the search.
 const SEARCH_RESULT_BYTES: u64 = 64 << 10;
+
+/// The memory of a gzip encoder, which it keeps until the client has read the response.
+const ENCODER_BYTES: u64 = 352 << 10;
 
 /// Marks a response that is not to be compressed.
 #[derive(Clone)]
@@ -161,29 +164,28 @@ impl HttpBody for WatchedBody {
 
 /// Checks the key or token against the matched route, before the body is read. The request goes on with the service as
 /// its caller may use it: handlers get it from nowhere else.
-async fn check_caller(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -> Response {
+async fn check_caller(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let endpoint = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
     let need = gate.needs.of(request.method(), endpoint);
-    let key = auth::presented_key(
-        text(request.headers(), "api-key"),
-        text(request.headers(), header::AUTHORIZATION.as_str()),
-    );
-    let extensions = request.extensions();
     let checked_origin = cross_origin::check(&gate.settings, need, &request);
+    let (mut parts, mut body) = request.into_parts();
+    let key =
+        auth::presented_key(text(&parts.headers, "api-key"), text(&parts.headers, header::AUTHORIZATION.as_str()));
     let service = async {
         checked_origin?;
         let caller = gate.settings.keys.caller(key, need)?;
-        connections::admit(extensions, need).await?;
+        connections::admit(&parts.extensions, need).await?;
         Ok::<_, ApiError>(gate.service.for_caller(caller).await?)
     };
-    match service.await {
+    // An HTTP/1 body stays in the socket until it is read.
+    let early = (parts.version == Version::HTTP_2).then_some(&mut body);
+    match early_body::charged_during(pin!(service), early, Body::new).await {
         Ok(service) => {
-            request.extensions_mut().insert(service);
-            next.run(request).await
+            parts.extensions.insert(service);
+            next.run(Request::from_parts(parts, body)).await
         }
         Err(refused) => {
             // The handler would have noted which collection it is about.
-            let (mut parts, _) = request.into_parts();
             if let Some(name) = collection_name(&mut parts).await {
                 gate.service.note_refused(&name);
             }
@@ -210,6 +212,7 @@ async fn observe(
     let origin = settings.responses.origin(&request);
     let event = |status, collection| ResponseEvent { method, route, status, started, collection };
     let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
+    let accepts_encoding = request.headers().contains_key(header::ACCEPT_ENCODING);
     let (account, connection) = (budget.open(), request.extensions().get().cloned());
     let (mut response, seen) = account.run_future(pin!(with_trace_or(started, next.run(request), given_up))).await;
     // Requests for all collections are not counted for any.
@@ -220,12 +223,17 @@ async fn observe(
     }
     add_warnings(response.headers_mut(), &seen);
     let is_search = route.contains("/points/query") || route.contains("/points/search");
-    if is_search && response.body().size_hint().lower() < SEARCH_RESULT_BYTES {
-        response.extensions_mut().insert(Uncompressed);
+    let size = response.body().size_hint();
+    let mut encoder_bytes = 0;
+    if accepts_encoding && size.upper().is_none_or(|bytes| bytes >= ONE_PACKET_BYTES) {
+        match (is_search && size.lower() < SEARCH_RESULT_BYTES) || budget.is_crowded() {
+            true => _ = response.extensions_mut().insert(Uncompressed),
+            false => encoder_bytes = ENCODER_BYTES,
+        }
     }
     // Files are streamed, and have no size here.
-    account.settle(response.body().size_hint().lower() as usize);
-    response.map(|body| unsent::charged(body, account, connection))
+    account.settle(size.lower() as usize);
+    response.map(|body| unsent::charged(body, encoder_bytes, account, connection))
 }
 
 /// The label of a method. Callers can send any text, so unknown ones share a label.
