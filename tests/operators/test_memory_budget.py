@@ -7,7 +7,6 @@ import itertools
 import json
 import random
 import re
-import resource
 import socket
 import subprocess
 import threading
@@ -330,63 +329,6 @@ def test_loaders_that_do_not_fit_together_all_get_through(node):
     with concurrent.futures.ThreadPoolExecutor(12) as pool:
         list(pool.map(load, range(12)))
     assert count(node, {}) == 1_201
-
-
-def test_idle_connections_keep_little_of_the_requests_that_they_have_carried(node):
-    connection_count, before = 300, status_mib(node, "RssAnon")
-    with contextlib.ExitStack() as stack:
-        for _ in range(connection_count):
-            connection = stack.enter_context(contextlib.closing(node.connect()))
-            connection.request("POST", f"{POINTS}/count", b"{}".ljust(1_000_000), {"Content-Type": "application/json"})
-            assert json.load(connection.getresponse())["result"] == {"count": 1}
-        assert (status_mib(node, "RssAnon") - before) * 1_024 < 120 * connection_count
-
-
-def open_sockets(stack, port, socket_count):
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    for _ in range(socket_count):
-        yield stack.enter_context(socket.create_connection(("127.0.0.1", port), WAIT_S))
-
-
-def test_long_headers_are_charged_while_they_arrive(node):
-    head = b"GET /collections HTTP/1.1\r\nHost: x\r\nCookie: " + b"x" * 300_000
-    with contextlib.ExitStack() as stack:
-        for client in open_sockets(stack, node.http_port, 1_500):
-            with contextlib.suppress(ConnectionError):
-                client.sendall(head)
-        assert count(node, {}) == 1
-    eventually(lambda: node.metric("quiver_request_memory_bytes") == 0)
-    with socket.create_connection(("127.0.0.1", node.http_port), WAIT_S) as client:
-        client.sendall(head + b"\r\n\r\n")
-        assert client.recv(12) == b"HTTP/1.1 200"
-
-
-def test_thousands_of_small_grpc_messages_that_arrive_slowly_share_the_budget(node):
-    headers = {":method": "POST", ":scheme": "http", ":authority": "x", ":path": "/qdrant.Points/Upsert", "content-type": "application/grpc"}
-    beginning = b"\0" + (80_000).to_bytes(4) + bytes(16_000)
-    with contextlib.ExitStack() as stack:
-        for client in open_sockets(stack, node.grpc_port, 40):
-            (connection := h2.connection.H2Connection()).initiate_connection()
-            client.sendall(connection.data_to_send())
-            while connection.outbound_flow_control_window < 16_000_000:
-                connection.receive_data(client.recv(65_536))
-            for stream in range(1, 400, 2):
-                connection.send_headers(stream, list(headers.items()))
-                for part in (beginning, *[bytes(16_000)] * 3):
-                    connection.send_data(stream, part)
-                client.sendall(connection.data_to_send())
-        assert eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Points/Upsert",status="8"}'))
-
-
-def test_idle_grpc_connections_keep_little_of_the_messages_that_they_have_carried(node):
-    connection_count, before = 100, status_mib(node, "RssAnon")
-    text = pb.FieldCondition(key="tag", match=pb.Match(keyword="x" * 2_000_000))
-    request = pb.CountPoints(collection_name="c", filter=pb.Filter(must=[pb.Condition(field=text)]))
-    with contextlib.ExitStack() as stack:
-        for _ in range(connection_count):
-            channel = grpc.insecure_channel(f"127.0.0.1:{node.grpc_port}", options=[("grpc.use_local_subchannel_pool", 1)])
-            assert pb.PointsStub(stack.enter_context(channel)).Count(request, timeout=WAIT_S).result.count == 0
-        assert (status_mib(node, "RssAnon") - before) * 1_024 < 600 * connection_count
 
 
 def test_unread_responses_are_charged_and_leave_room_for_writes(node):

@@ -187,13 +187,14 @@ def test_a_reranked_branch_of_a_fusion_scores_few_more_points_for_short_groups(s
 @pytest.mark.parametrize("fusion", ["rrf", "dbsf"])
 def test_groups_of_a_fusion_of_reranked_branches_are_filled(site, fusion):
     start(node := site.node())
-    vector, rng = {"size": 4, "distance": "Dot"}, np.random.default_rng(0)
-    call(node, "PUT", "/collections/c", {"vectors": dict.fromkeys("abc", vector), "hnsw_config": {"m": 0}})
-    rows = rng.standard_normal((3_000, 3, 4)).tolist()
-    points = [{"id": n, "vector": dict(zip("abc", row, strict=True)), "payload": {"document": n // 3}} for n, row in enumerate(rows)]
+    vector, rng = {"size": 8, "distance": "Dot"}, np.random.default_rng(0)
+    call(node, "PUT", "/collections/c", {"vectors": dict.fromkeys("ab", vector), "hnsw_config": {"m": 0}})
+    rows = rng.standard_normal((6_000, 2, 8)).tolist()
+    points = [{"id": n, "vector": {"a": a, "b": b}, "payload": {"document": n // 3}} for n, (a, b) in enumerate(rows)]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
-    for first, second in rng.standard_normal((8, 2, 4)).tolist():
-        prefetch = [{"prefetch": {"query": first, "using": name}, "query": second, "using": "c"} for name in "ab"]
+    for queries in rng.standard_normal((8, 2, 8)).tolist():
+        searches = [{"query": query, "using": name} for query, name in zip(queries, "ab", strict=True)]
+        prefetch = [one | {"prefetch": one} for one in searches]
         body = {"prefetch": prefetch, "query": {"fusion": fusion}, "group_by": "document"}
         assert [len(group["hits"]) for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [3] * 10
 

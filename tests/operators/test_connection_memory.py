@@ -1,0 +1,151 @@
+"""Many connections do not take a node over its memory limit, although each of them holds little."""
+
+import contextlib
+import json
+import random
+import resource
+import socket
+
+import grpc
+import h2.connection
+import h2.events
+import pytest
+from deployment import WAIT_S, eventually, start
+from qdrant_client import grpc as pb
+from rest_calls import call
+from test_memory_bounds import POINTS, count, status_mib
+from test_memory_budget import LIMIT_MIB, limited, peak_mib
+
+GRPC = {"content-type": "application/grpc"}
+FRAME = bytes(16_000)
+
+
+@pytest.fixture
+def node(site, request):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    start(node := limited(site.node(getattr(request, "param", None))))
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}})
+    node.write("c", [0], payload={"tag": 1})
+    yield node
+    assert peak_mib(node) < LIMIT_MIB
+    eventually(lambda: node.metric("quiver_request_memory_bytes") == 0)
+    assert eventually(lambda: count(node, {"key": "tag", "match": {"value": 1}})) == 1
+
+
+@pytest.fixture
+def stack(node):
+    """Closes its connections before the node is checked."""
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+class Http2Client:
+    """A client that never makes room for more of a response."""
+
+    def __init__(self, stack, port):
+        self.socket = stack.enter_context(socket.create_connection(("127.0.0.1", port), WAIT_S))
+        self.connection, self.responses = h2.connection.H2Connection(), {}
+        self.connection.initiate_connection()
+        self.receive_until(lambda: self.connection.outbound_flow_control_window > 1_000_000)
+
+    def receive_until(self, condition):
+        self.socket.sendall(self.connection.data_to_send())
+        while not condition():
+            assert (data := self.socket.recv(1 << 20))
+            for event in self.connection.receive_data(data):
+                if isinstance(event, h2.events.ResponseReceived | h2.events.StreamReset):
+                    self.responses.setdefault(event.stream_id, dict(getattr(event, "headers", [])))
+
+    def send(self, path, headers, frames, is_complete=True):
+        stream = self.connection.get_next_available_stream_id()
+        head = {":method": "POST", ":scheme": "http", ":authority": "127.0.0.1", ":path": path} | headers
+        self.connection.send_headers(stream, list(head.items()))
+        for number, frame in enumerate(frames, 1):
+            self.connection.send_data(stream, frame, end_stream=is_complete and number == len(frames))
+        self.socket.sendall(self.connection.data_to_send())
+
+    def wait_for_responses(self, response_count):
+        self.receive_until(lambda: len(self.responses) >= response_count)
+        return list(self.responses.values())
+
+
+def grpc_channel(stack, node):
+    return stack.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.grpc_port}", options=[("grpc.use_local_subchannel_pool", 1)]))
+
+
+def count_request(byte_count):
+    text = pb.FieldCondition(key="tag", match=pb.Match(keyword="x" * byte_count))
+    return pb.CountPoints(collection_name="c", filter=pb.Filter(must=[pb.Condition(field=text)]))
+
+
+def test_idle_rest_connections_keep_little_of_the_requests_that_they_have_carried(node, stack):
+    connection_count, before = 300, status_mib(node, "RssAnon")
+    for _ in range(connection_count):
+        connection = stack.enter_context(contextlib.closing(node.connect()))
+        connection.request("POST", f"{POINTS}/count", b"{}".ljust(1_000_000), {"Content-Type": "application/json"})
+        assert json.load(connection.getresponse())["result"] == {"count": 1}
+    assert (status_mib(node, "RssAnon") - before) * 1_024 < 120 * connection_count
+
+
+def test_idle_grpc_connections_keep_little_of_the_messages_that_they_have_carried(node, stack):
+    connection_count, before, request = 100, status_mib(node, "RssAnon"), count_request(2_000_000)
+    for _ in range(connection_count):
+        assert pb.PointsStub(grpc_channel(stack, node)).Count(request, timeout=WAIT_S).result.count == 0
+    assert (status_mib(node, "RssAnon") - before) * 1_024 < 600 * connection_count
+
+
+def test_long_headers_are_charged_while_they_arrive(node, stack):
+    head = b"GET /collections HTTP/1.1\r\nHost: x\r\nCookie: " + b"x" * 300_000
+    for _ in range(1_500):
+        client = stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port), WAIT_S))
+        with contextlib.suppress(ConnectionError):
+            client.sendall(head)
+    assert count(node, {}) == 1
+    stack.close()
+    eventually(lambda: node.metric("quiver_request_memory_bytes") == 0)
+    with socket.create_connection(("127.0.0.1", node.http_port), WAIT_S) as client:
+        client.sendall(head + b"\r\n\r\n")
+        assert client.recv(12) == b"HTTP/1.1 200"
+
+
+def test_small_messages_that_arrive_slowly_share_the_budget_but_not_with_health_checks(node, stack):
+    for _ in range(40):
+        client = Http2Client(stack, node.grpc_port)
+        client.receive_until(lambda client=client: client.connection.outbound_flow_control_window > 16_000_000)
+        for _ in range(200):
+            client.send("/qdrant.Points/Upsert", GRPC, [b"\0" + (80_000).to_bytes(4), *[FRAME] * 4], is_complete=False)
+    assert eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Points/Upsert",status="8"}'))
+    assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
+
+
+def test_health_checks_without_a_message_do_not_crowd_out_other_calls(node, stack):
+    for _ in range(100):
+        client = Http2Client(stack, node.grpc_port)
+        for _ in range(250):
+            client.send("/qdrant.Qdrant/HealthCheck", GRPC, [])
+    assert client.wait_for_responses(1)[0][b"grpc-status"] == b"8"
+    assert count(node, {}) == 1
+
+
+@pytest.mark.parametrize("node", [{"SERVICE__MAX_CONNECTIONS": 1}], indirect=True)
+def test_messages_are_charged_while_they_wait_for_their_connection_to_be_served(node, stack):
+    first = stack.enter_context(contextlib.ExitStack())
+    assert pb.PointsStub(grpc_channel(first, node)).Count(count_request(1), timeout=WAIT_S).result.count == 0
+    waiting = pb.PointsStub(grpc_channel(stack, node)).Count.future(count_request(3_000_000), timeout=WAIT_S)
+    eventually(lambda: node.metric("quiver_request_memory_bytes") > 2_500_000)
+    first.close()
+    assert waiting.result().result.count == 0
+
+    calls = [pb.PointsStub(grpc_channel(stack, node)).Count.future(count_request(3_000_000), timeout=WAIT_S) for _ in range(150)]
+    eventually(lambda: any(one.done() and one.code() == grpc.StatusCode.RESOURCE_EXHAUSTED for one in calls))
+
+
+@pytest.mark.parametrize(("connection_count", "stream_count", "limit", "encoding"), [(10, 200, 2, "gzip"), (1_500, 2, 24, "identity")])
+def test_unread_small_responses_on_many_connections(node, stack, connection_count, stream_count, limit, encoding):
+    node.write("c", range(1, 30), payload={"text": random.Random(0).randbytes(5_000).hex()})
+    for _ in range(connection_count):
+        client = Http2Client(stack, node.http_port)
+        for _ in range(stream_count):
+            client.send(f"{POINTS}/scroll", {"accept-encoding": encoding}, [json.dumps({"offset": 1, "limit": limit}).encode()])
+        client.wait_for_responses(stream_count)
+    assert peak_mib(node) < LIMIT_MIB
