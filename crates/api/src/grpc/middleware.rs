@@ -113,8 +113,9 @@ impl Middleware {
             connections::admit(&parts.extensions, need).await?;
             Ok::<_, ApiError>(self.state.service.for_caller(caller).await?)
         };
+        let service = early_body::charged_during(pin!(service), Some(&mut body), Body::new).await;
         // Handlers get it from nowhere else.
-        match early_body::charged_during(pin!(service), Some(&mut body), Body::new).await {
+        match service {
             Ok(service) => {
                 parts.extensions.insert(service);
             }

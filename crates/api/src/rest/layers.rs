@@ -179,7 +179,8 @@ async fn check_caller(State(gate): State<Arc<Gate>>, request: Request, next: Nex
     };
     // An HTTP/1 body stays in the socket until it is read.
     let early = (parts.version == Version::HTTP_2).then_some(&mut body);
-    match early_body::charged_during(pin!(service), early, Body::new).await {
+    let service = early_body::charged_during(pin!(service), early, Body::new).await;
+    match service {
         Ok(service) => {
             parts.extensions.insert(service);
             next.run(Request::from_parts(parts, body)).await
