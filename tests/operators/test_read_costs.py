@@ -184,6 +184,17 @@ def test_a_reranked_branch_of_a_fusion_scores_few_more_points_for_short_groups(s
         assert found[0]["id"] == 7 and len(found) < 5 and 0 < reads <= 200, change
 
 
+def test_a_prefetch_is_widened_although_the_search_below_it_has_found_all_points(site):
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 1, "distance": "Euclid"}})
+    points = [{"id": n, "vector": [n], "payload": {"document": n % 200}} for n in range(600)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    every_point = {"query": [0], "limit": 1_000}
+    for middle in [{"prefetch": every_point, "query": [0]}, {"prefetch": [every_point] * 2, "query": {"fusion": "rrf"}}]:
+        body = {"prefetch": middle | {"limit": 100}, "query": [0], "group_by": "document"}
+        assert [len(group["hits"]) for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [3] * 10
+
+
 @pytest.mark.parametrize("fusion", ["rrf", "dbsf"])
 def test_groups_of_a_fusion_of_reranked_branches_are_filled(site, fusion):
     start(node := site.node())

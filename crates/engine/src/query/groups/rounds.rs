@@ -134,9 +134,9 @@ impl<'a> Round<'a> {
             let (lists, has_passed_over) =
                 thinned.as_ref().map_or((&*found, false), |it| (&it.lists, it.has_passed_over));
             let hits = engine.rank(route, level, lists, page, options).await?;
-            // If the limit has cut the hits, the missing ones need not have failed.
+            // If the limit has cut the hits, a higher one adds more.
             let is_last =
-                (are_all_last && !has_passed_over) || (hits.len() < limit && is_past_threshold(level, lists, &hits));
+                hits.len() < limit && ((are_all_last && !has_passed_over) || is_past_threshold(level, lists, &hits));
             Ok((engine.with_prefetch_scores(route, level, hits, found)?, is_last))
         })
     }
