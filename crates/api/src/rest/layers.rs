@@ -45,7 +45,7 @@ const ONE_PACKET_BYTES: u64 = 1400;
 /// Smaller search results are not compressed. For ten payloads of 1 KB, gzip would take more CPU time than the search.
 const SEARCH_RESULT_BYTES: u64 = 64 << 10;
 
-/// The memory of a gzip encoder, which it keeps until the client has read the response.
+/// The memory of a gzip encoder, which it keeps until the client has read the response. The other encoders start with less.
 const ENCODER_BYTES: u64 = 352 << 10;
 
 /// Marks a response that is not to be compressed.
@@ -213,7 +213,7 @@ async fn observe(
     let origin = settings.responses.origin(&request);
     let event = |status, collection| ResponseEvent { method, route, status, started, collection };
     let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
-    let accepts_encoding = request.headers().contains_key(header::ACCEPT_ENCODING);
+    let accepts_encoding = request.headers().get(header::ACCEPT_ENCODING).is_some_and(|names| names != "identity");
     let (account, connection) = (budget.open(), request.extensions().get().cloned());
     let (mut response, seen) = account.run_future(pin!(with_trace_or(started, next.run(request), given_up))).await;
     // Requests for all collections are not counted for any.
