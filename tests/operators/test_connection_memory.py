@@ -87,11 +87,14 @@ def test_idle_rest_connections_keep_little_of_the_requests_that_they_have_carrie
     assert (status_mib(node, "RssAnon") - before) * 1_024 < 120 * connection_count
 
 
-def test_idle_grpc_connections_keep_little_of_the_messages_that_they_have_carried(node, stack):
-    connection_count, before, request = 100, status_mib(node, "RssAnon"), count_request(2_000_000)
+def test_grpc_connections_buffer_little_of_an_incomplete_frame(node, stack):
+    connection_count, before = 300, status_mib(node, "RssAnon")
     for _ in range(connection_count):
-        assert pb.PointsStub(grpc_channel(stack, node)).Count(request, timeout=WAIT_S).result.count == 0
-    assert (status_mib(node, "RssAnon") - before) * 1_024 < 600 * connection_count
+        client = Http2Client(stack, node.grpc_port)
+        client.send("/qdrant.Points/Upsert", GRPC, [])
+        client.connection.send_data(1, bytes(client.connection.max_outbound_frame_size))
+        client.socket.sendall(client.connection.data_to_send()[:-1])
+    assert (status_mib(node, "RssAnon") - before) * 1_024 < 200 * connection_count
 
 
 def test_long_headers_are_charged_while_they_arrive(node, stack):

@@ -89,7 +89,7 @@ const SERVICES: [&str; 5] = [
 /// a round trip per 20 vectors of 768 dimensions.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The size of HTTP/2 frames. Each connection keeps a buffer for its largest one, and no request is charged for that.
+/// The size of HTTP/2 frames. A connection buffers each one until it is complete, and no request is charged for that.
 const FRAME_BYTES_MAX: u32 = 16 << 10;
 /// Concurrent calls on one connection; further ones wait. All of them may be reset by the client before they are
 /// accepted. An idle connection keeps about 1 KiB for each call that it has had at once.
