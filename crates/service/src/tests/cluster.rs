@@ -151,9 +151,9 @@ async fn a_read_does_not_wait_for_a_lagging_replica() {
     let replica = |member: &Member| member.service.fields().shards.table().running.values().next().cloned().unwrap();
     let is_follower = |member: &&Member| !replica(member).group.status().is_leader;
     let behind = members.iter().find(is_follower).unwrap();
-    // Without consistency the asked node answers with its own state.
+    // Without consistency, a node answers with its own state once it knows that it is a voter.
     let any = ReadOptions { consistency: Consistency::Any, ..READ };
-    while behind.service.count("c", None, any).await.unwrap() == 0 {
+    while !replica(behind).group.is_active_voter() || behind.service.count("c", None, any).await.unwrap() == 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let _stalled = crate::testing::stall_shard(&replica(behind));
