@@ -18,7 +18,7 @@ const SMALL_BYTES: u64 = 256 << 10;
 /// If a thread has allocated and freed this much between two polls, it has held it all at once, and the allocator may keep it.
 const TRANSIENT_BYTES_MIN: u64 = 8 << 20;
 
-/// The budget counts in units of this size, so that requests rarely touch what all threads share.
+/// The sum of all accounts is rounded down to units of this size, so that it changes rarely.
 const UNIT_BYTES: u64 = 64 << 10;
 
 /// The sum of the small requests is rounded up to units of this size. The first one also stands for the request's task and headers.

@@ -32,7 +32,7 @@ use crate::responses::{ResponseEvent, Responses};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
 use crate::unsent;
 
-/// Calls that need no key have a budget of their own. So health checks succeed under any load, and cannot crowd out other calls.
+/// Calls that need no key have a budget of their own. So health checks and other calls cannot take memory from each other.
 const KEYLESS_BYTES: u64 = 16 << 20;
 
 /// The tower service that wraps all gRPC services. Shared by all connections.
