@@ -9,7 +9,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
-use parking_lot::Mutex;
 use quiver_model::query::{Fusion, GroupId};
 use quiver_model::{Condition, Filter, PointId};
 
@@ -27,12 +26,16 @@ const MMR_HITS_MAX: usize = 1_000;
 /// The hits of each prefetch of a level.
 type Lists = Vec<Vec<ScoredHit>>;
 
-/// The hits of the prefetches that a level scores in a later round.
-#[derive(Default)]
-struct Thinned {
-    lists: Lists,
-    /// Whether the groups could have used others too.
-    has_passed_over: bool,
+/// The groups that could have used a point that was not scored.
+type PassedOver = HashSet<GroupId>;
+
+/// What a level has found in one round.
+struct Outcome {
+    hits: Vec<ScoredHit>,
+    /// Whether further rounds are unlikely to add hits.
+    is_last: bool,
+    /// It includes the levels below.
+    passed_over: PassedOver,
 }
 
 /// What all levels share in one round.
@@ -75,11 +78,10 @@ impl Engine {
             }
             let round =
                 Round { engine: self, route, options, limit_min, keeps_ranks, missing: missing.as_ref(), choice };
-            let (hits, is_last) = round.run(&level, limit, &mut lists).await?;
+            let Outcome { hits, is_last, passed_over } = round.run(&level, limit, &mut lists).await?;
             let mut keyed = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
             missing.iter().for_each(|missing| missing.leave_out_other_groups(&mut keyed));
             let new = grouping.groups(&keyed)?;
-            let passed_over = missing.map(|missing| missing.passed_over.into_inner()).unwrap_or_default();
             // MMR and a threshold on a fusion may drop earlier hits.
             if size(&new) >= size(&groups) {
                 groups = new;
@@ -100,14 +102,9 @@ impl Engine {
 }
 
 impl<'a> Round<'a> {
-    /// Returns the best hits of a level, and whether further rounds are unlikely to add any. What its
-    /// prefetches find is appended to `found`, because a wider sample, for example, need not have the earlier hits.
-    fn run<'b>(
-        self,
-        level: &'b Level,
-        limit: usize,
-        found: &'b mut Lists,
-    ) -> BoxFuture<'b, Result<(Vec<ScoredHit>, bool), Error>>
+    /// Returns the best hits of a level. What its prefetches find is appended to `found`, because a wider sample, for example, need not
+    /// have the earlier hits.
+    fn run<'b>(self, level: &'b Level, limit: usize, found: &'b mut Lists) -> BoxFuture<'b, Result<Outcome, Error>>
     where
         'a: 'b,
     {
@@ -118,7 +115,7 @@ impl<'a> Round<'a> {
                 // These drop repeated IDs after they have applied the limit.
                 let is_last =
                     hits.len() < limit && !matches!(level.core.ranking, Resolved::Mmr { .. } | Resolved::Sample);
-                return Ok((hits, is_last));
+                return Ok(Outcome { hits, is_last, passed_over: PassedOver::new() });
             }
             // A formula reads no more than grouping does. It needs a point's score from every prefetch that has found it.
             let own = if matches!(level.core.ranking, Resolved::Formula(_)) { self.with_all_usable() } else { self };
@@ -127,17 +124,22 @@ impl<'a> Round<'a> {
                 lower.run(prefetch, limit_of(prefetch, self.limit_min), &mut Lists::new()).await
             };
             let new = try_join_all(level.prefetches.iter().map(below)).await?;
-            let are_all_last = new.iter().all(|(_, is_last)| *is_last);
+            let are_all_last = new.iter().all(|outcome| outcome.is_last);
             found.resize_with(new.len(), Vec::new);
-            found.iter_mut().zip(new).for_each(|(list, (new, _))| append_new(list, new));
-            let thinned = own.thinned(level, found).await?;
-            let (lists, has_passed_over) =
-                thinned.as_ref().map_or((&*found, false), |it| (&it.lists, it.has_passed_over));
+            let mut passed_over_below = Vec::new();
+            for (list, outcome) in found.iter_mut().zip(new) {
+                append_new(list, outcome.hits);
+                passed_over_below.extend(outcome.passed_over);
+            }
+            let mut passed_over = PassedOver::new();
+            let thinned = own.thinned(level, found, &mut passed_over).await?;
+            let lists = thinned.as_ref().unwrap_or(found);
             let hits = engine.rank(route, level, lists, page, options).await?;
             // If the limit has cut the hits, a higher one adds more.
-            let is_last =
-                hits.len() < limit && ((are_all_last && !has_passed_over) || is_past_threshold(level, lists, &hits));
-            Ok((engine.with_prefetch_scores(route, level, hits, found)?, is_last))
+            let is_last = hits.len() < limit
+                && ((are_all_last && passed_over.is_empty()) || is_past_threshold(level, lists, &hits));
+            passed_over.extend(passed_over_below);
+            Ok(Outcome { hits: engine.with_prefetch_scores(route, level, hits, found)?, is_last, passed_over })
         })
     }
 
@@ -161,21 +163,19 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the lists with only the points that are chosen for the groups, if the level would score each of them.
-    async fn thinned(self, level: &Level, lists: &[Vec<ScoredHit>]) -> Result<Option<Thinned>, Error> {
+    async fn thinned(self, level: &Level, lists: &Lists, passed_over: &mut PassedOver) -> Result<Option<Lists>, Error> {
         let is_thinned = match level.core.ranking {
             Resolved::Nearest(_) | Resolved::Custom(_) => true,
             Resolved::Formula(_) | Resolved::Mmr { .. } => !self.keeps_ranks,
             _ => false,
         };
         let Some(missing) = self.missing.filter(|_| is_thinned) else { return Ok(None) };
-        let mut thinned = Thinned::default();
+        let mut thinned = Lists::new();
         for (prefetch, list) in level.prefetches.iter().zip(lists) {
             let kept_count = if self.keeps_ranks { limit_of(prefetch, PREFETCH_LIMITS[0]) } else { 0 };
             let (kept, rest) = list.split_at(kept_count.min(list.len()));
             let keyed = self.engine.keys_of(self.route, prefetch, rest, missing.grouping, self.options).await?.hits;
-            let (chosen, has_passed_over) = missing.choose(&keyed, self.choice)?;
-            thinned.lists.push([kept, &chosen].concat());
-            thinned.has_passed_over |= has_passed_over;
+            thinned.push([kept, &missing.choose(&keyed, self.choice, passed_over)?].concat());
         }
         Ok(Some(thinned))
     }
@@ -237,8 +237,6 @@ struct Missing<'a> {
     new_count: usize,
     /// The hits that the groups have. They are scored again, so that all groups are in one order.
     kept: BTreeSet<PointId>,
-    /// The groups that could have used a point that was not scored.
-    passed_over: Mutex<HashSet<GroupId>>,
 }
 
 impl<'a> Missing<'a> {
@@ -250,7 +248,6 @@ impl<'a> Missing<'a> {
             full: full.into_iter().map(|(id, _)| id).collect(),
             short: short.into_iter().map(|(id, _)| id).collect(),
             new_count: grouping.group_count - groups.len(),
-            passed_over: Mutex::default(),
         }
     }
 
@@ -258,17 +255,16 @@ impl<'a> Missing<'a> {
         if self.new_count > 0 { !self.full.contains(id) } else { self.short.contains(id) }
     }
 
-    fn lacks_hits_of(&self, ids: &HashSet<GroupId>) -> bool {
+    fn lacks_hits_of(&self, ids: &PassedOver) -> bool {
         ids.iter().any(|id| self.is_open(id))
     }
 
     /// Returns the hits of a prefetch that are worth scoring: as many usable ones as the first round scores, and after those only the first
-    /// few of each short group and of the first few new groups. It also returns whether it has passed over a usable one.
-    fn choose(&self, hits: &Keyed, choice: usize) -> Result<(Vec<ScoredHit>, bool), Error> {
+    /// few of each short group and of the first few new groups.
+    fn choose(&self, hits: &Keyed, choice: usize, passed_over: &mut PassedOver) -> Result<Vec<ScoredHit>, Error> {
         let [size_max, mut new_left] = [self.grouping.group_size, self.new_count].map(|n| n.saturating_mul(choice));
         let mut sizes: HashMap<&GroupId, usize> = self.short.iter().map(|id| (*id, 0)).collect();
-        let (mut chosen, mut usable_count, mut passed_over) = (Vec::new(), 0, self.passed_over.lock());
-        let mut has_passed_over = false;
+        let (mut chosen, mut usable_count) = (Vec::new(), 0);
         for (hit, own) in hits {
             quiver_meter::poll()?;
             let mut open = own.iter().filter(|id| self.is_open(id)).peekable();
@@ -276,7 +272,6 @@ impl<'a> Missing<'a> {
             let has_room = |id| sizes.get(id).map_or(new_left > 0, |size| *size < size_max);
             let is_early = open.peek().is_some() && usable_count <= PREFETCH_LIMITS[0];
             if !(is_early || self.kept.contains(&hit.id) || open.clone().any(has_room)) {
-                has_passed_over |= open.peek().is_some();
                 passed_over.extend(open.cloned());
                 continue;
             }
@@ -286,7 +281,7 @@ impl<'a> Missing<'a> {
             }
             chosen.push(hit.clone());
         }
-        Ok((chosen, has_passed_over))
+        Ok(chosen)
     }
 
     /// Returns a filter that all points pass that the groups can use.
