@@ -630,10 +630,10 @@ def test_grpc_bad_frame(own_server, unchanged):
 
 
 def test_an_unread_body_closes_the_connection_with_a_header() -> None:
-    """Otherwise the client would use the connection again, and its next request would fail."""
+    """Otherwise the client would use the connection again, and its next request would fail. It reads only after it has sent the body."""
     with Server(settings={"SERVICE__API_KEY": "right"}) as server:
         connection = http.client.HTTPConnection("127.0.0.1", server.http_port, timeout=30)
-        path, large = f"/collections/{ONE}/points", bytes(100_000)
+        path, large = f"/collections/{ONE}/points", bytes(20_000_000)
         for key, closes in [("wrong", "close"), ("right", None), ("wrong", "close")]:
             connection.request("PUT", path, large if key == "wrong" else b"{}", {"Content-Type": "application/json", "api-key": key})
             answer = connection.getresponse()

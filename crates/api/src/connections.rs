@@ -76,6 +76,7 @@ impl ConnectionLimit {
             calls: AtomicUsize::new(0),
             opened: Instant::now(),
             written_ms: AtomicU64::new(0),
+            has_unread_body: AtomicBool::new(false),
             must_close: AtomicBool::new(false),
             reader: AtomicWaker::new(),
             _open: permit,
@@ -151,6 +152,7 @@ pub struct ConnectionState {
     written_ms: AtomicU64,
     /// The memory of its responses that have not been sent yet.
     pub(crate) unsent_bytes: AtomicU64,
+    has_unread_body: AtomicBool,
     must_close: AtomicBool,
     reader: AtomicWaker,
     _open: OwnedSemaphorePermit,
@@ -171,6 +173,15 @@ impl ConnectionState {
     /// Returns whether a call is in flight.
     pub fn has_calls(&self) -> bool {
         self.calls.load(Ordering::Acquire) > 0
+    }
+
+    /// Returns whether its last request got a response before its body had been read, so that the client may still be sending.
+    pub fn has_unread_body(&self) -> bool {
+        self.has_unread_body.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn record_unread_body(&self) {
+        self.has_unread_body.store(true, Ordering::Release);
     }
 
     /// Records that something is being written.

@@ -15,6 +15,7 @@ mod encryption;
 mod exit;
 pub mod failure;
 mod issuer_keys;
+mod linger;
 mod listen;
 mod logs;
 mod memory;

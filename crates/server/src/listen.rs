@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -24,6 +24,7 @@ use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
 use super::Failure;
+use super::linger::Linger;
 use super::rest_buffer::RestBuffer;
 
 /// An HTTP/1 connection without a request is closed after this time. Load balancers reuse idle connections for up to 60
@@ -101,6 +102,7 @@ pub(super) struct Connection {
     state: Arc<ConnectionState>,
     /// gRPC connections have none.
     rest_buffer: Option<RestBuffer>,
+    linger: Option<Linger>,
 }
 
 impl Connection {
@@ -120,7 +122,7 @@ impl Connection {
         };
         let open = metrics::gauge!("open_connections", "transport" => transport);
         open.increment(1);
-        Connection { stream, open, state, rest_buffer: None }
+        Connection { stream, open, state, rest_buffer: None, linger: None }
     }
 
     fn record_write(&mut self) {
@@ -167,7 +169,14 @@ impl AsyncWrite for Connection {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let Connection { stream, state, linger, .. } = &mut *self;
+        if linger.is_none() {
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+        }
+        if !state.has_unread_body() || state.poll_must_close(cx) {
+            return Poll::Ready(Ok(()));
+        }
+        linger.get_or_insert_with(Linger::begin).poll(stream, cx)
     }
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,

@@ -29,6 +29,7 @@ use tower_http::decompression::RequestDecompressionLayer;
 use super::call::collection_name;
 use super::paths::Paths;
 use super::{Rest, RestSettings, cross_origin};
+use crate::connections::ConnectionState;
 use crate::responses::{CLIENT_GONE, NO_ROUTE, ResponseEvent};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
 use crate::unsent;
@@ -124,10 +125,12 @@ async fn announce_close(request: Request, next: Next) -> Response {
         return next.run(request).await;
     }
     let is_read = Arc::new(AtomicBool::new(false));
+    let connection = request.extensions().get::<Arc<ConnectionState>>().cloned();
     let watched = |body| Body::new(WatchedBody { body, is_read: Arc::clone(&is_read) });
     let mut response = next.run(request.map(watched)).await;
     if !is_read.load(Ordering::Relaxed) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        connection.iter().for_each(|connection| connection.record_unread_body());
     }
     response
 }
