@@ -118,7 +118,12 @@ def test_small_messages_that_arrive_slowly_share_the_budget_but_not_with_health_
         for _ in range(200):
             client.send("/qdrant.Points/Upsert", GRPC, [b"\0" + (80_000).to_bytes(4), *[FRAME] * 4], is_complete=False)
     assert eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Points/Upsert",status="8"}'))
-    assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
+    # One call would fit into the room that the last rejected message has left.
+    client = Http2Client(stack, node.grpc_port)
+    for _ in range(200):
+        client.send("/qdrant.Qdrant/HealthCheck", GRPC, [])
+    client.send("/qdrant.Qdrant/HealthCheck", GRPC, [bytes(5)])
+    assert [response.get(b"grpc-status") for response in client.wait_for_responses(1)] == [None]
 
 
 def test_health_checks_without_a_message_do_not_crowd_out_other_calls(node, stack):
