@@ -296,18 +296,90 @@ def test_later_rounds_rescore_few_of_the_many_points_that_could_fill_the_groups(
         assert [len(group["hits"]) for group in found] == [3] * 5 and 0 < reads <= 400, body
 
 
-def test_a_formula_of_a_later_round_gets_the_scores_of_all_prefetches(site):
-    """The first 100 hits of both prefetches are of one group. The second prefetch has the other points in reverse order."""
+def create_documents(site, config, vector, key):
+    """The payload fields `indexed` and `plain` have the same values."""
     start(node := site.node())
-    vector = {"size": 1, "distance": "Dot"}
-    call(node, "PUT", "/collections/c", {"vectors": {"a": vector, "b": vector}, "hnsw_config": {"m": 0}})
-    rows = [(2_000 - n, 2_000 - n if n < 100 else 2 * n) for n in range(900)]
-    points = [{"id": n, "vector": {"a": [a], "b": [b]}, "payload": {"kind": int(n >= 100)}} for n, (a, b) in enumerate(rows)]
+    call(node, "PUT", "/collections/c", config)
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "indexed", "field_schema": "integer"})
+    points = [{"id": n, "vector": vector(n), "payload": dict.fromkeys(["indexed", "plain"], key(n))} for n in range(COUNT)]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
-    prefetch = [{"query": [1], "using": name} for name in "ab"]
-    body = {"prefetch": prefetch, "query": {"formula": {"sum": ["$score[0]", "$score[1]"]}}, "group_by": "kind", "limit": 2}
-    hits = [hit for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"] for hit in group["hits"]]
-    assert [(hit["id"], hit["score"]) for hit in hits] == [(n, sum(rows[n])) for n in (0, 1, 2, 899, 898, 897)]
+    return node
+
+
+def grouped(node, request, **more):
+    return call(node, "POST", "/collections/c/points/query/groups", request | more)["groups"]
+
+
+def ids_of(groups):
+    return [[hit["id"] for hit in group["hits"]] for group in groups]
+
+
+def test_a_later_round_is_the_query_among_the_open_groups(site):
+    """The first 100 hits of both prefetches are of one group. The second prefetch has the other points in reverse order."""
+    config = {"vectors": dict.fromkeys("ab", {"size": 1, "distance": "Dot"}), "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: {"a": [30_000 - n], "b": [30_000 if n < 100 else n]}, lambda n: int(n >= 100))
+    prefetch = [{"query": [1], "using": name, "limit": 100} for name in "ab"]
+    request = {"prefetch": prefetch, "query": {"formula": {"sum": ["$score[0]", "$score[1]"]}}, "limit": 3}
+    second = {"must": {"key": "indexed", "match": {"value": 1}}}
+    expected = [call(node, "POST", "/collections/c/points/query", request | more)["points"] for more in ({}, {"filter": second})]
+    for key in ("indexed", "plain"):
+        assert [group["hits"] for group in grouped(node, request, group_by=key, limit=2)] == expected
+
+
+def test_later_rounds_follow_the_earlier_ones_in_a_fusion_and_obey_its_threshold(site):
+    """The point with the ID n has the rank n in both prefetches, and so the score 2 / (n + 2)."""
+    config = {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: [n], lambda n: n % 2_000)
+    fused = {"prefetch": [{"query": [0]}] * 2, "query": {"fusion": "rrf"}}
+    filled = [[n, n + 2_000, n + 4_000] for n in range(3)]
+    for key in ("indexed", "plain"):
+        groups = grouped(node, fused, group_by=key, limit=3)
+        assert ids_of(groups) == filled
+        assert all(0 < later["score"] < 2 / 101 for group in groups for later in group["hits"][1:])
+        for threshold, expected in [(0.03, [[0], [1], [2]]), (1e-6, filled)]:
+            cut = fused | {"score_threshold": threshold}
+            for request in (cut, {"prefetch": cut, "query": [0]}):
+                assert ids_of(grouped(node, request, group_by=key, limit=3)) == expected, request
+
+
+def test_a_threshold_that_all_points_pass_removes_no_group(site):
+    """The first points of the last group lack the vector that scores them."""
+    config = {"vectors": dict.fromkeys("ab", {"size": 1, "distance": "Euclid"}), "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: {"a": [n]} | ({} if 5_000 <= n < 5_200 else {"b": [n]}), lambda n: 4 if n >= 5_000 else n % 4)
+    request = {"prefetch": {"query": [0], "using": "a"}, "query": [0], "using": "b", "limit": 5, "score_threshold": 1e9}
+    for key in ("indexed", "plain"):
+        assert ids_of(grouped(node, request, group_by=key))[4] == [5_200, 5_201, 5_202]
+
+
+def test_short_documents_cost_about_as_many_reads_as_the_query_without_groups(site):
+    """Documents have one to eight chunks, so some groups cannot be filled."""
+    sizes = np.random.default_rng(0).integers(1, 9, COUNT)
+    documents, other_rows = np.repeat(range(COUNT), sizes).tolist(), vectors(COUNT, 3)
+    on_disk = {"size": ROWS.shape[1], "distance": "Euclid", "on_disk": True}
+    config = {"vectors": {"a": on_disk, "b": on_disk}, "hnsw_config": {"m": 8, "ef_construct": 32, "full_scan_threshold": 10}}
+    node = create_documents(site, config, lambda n: {"a": ROWS[n].tolist(), "b": other_rows[n].tolist()}, documents.__getitem__)
+    Collection(node).wait_for_index()
+    a, b = ({"query": query, "using": name, "limit": 100} for query, name in zip(vectors(2, 2).tolist(), "ab", strict=True))
+    reranked = b | {"prefetch": a}
+    scores = [hit["score"] for hit in call(node, "POST", "/collections/c/points/query", reranked)["points"]]
+    diverse = reranked | {"query": {"nearest": b["query"], "mmr": {"candidates_limit": 20}}}
+    requests = [reranked, diverse, diverse | {"score_threshold": (scores[7] + scores[8]) / 2}]
+    requests += [{"prefetch": [first, b], "query": {"fusion": fusion}} for first in (a, reranked) for fusion in ("rrf", "dbsf")]
+    for request in (one | {"limit": 10} for one in requests):
+        usual = with_reads(node, lambda body=request: call(node, "POST", "/collections/c/points/query", body))[1]
+        for key in ("indexed", "plain"):
+            groups, reads = with_reads(node, lambda body=request, key=key: grouped(node, body, group_by=key))
+            assert 0 < reads <= 4 * usual, (key, request)
+            if key == "indexed" and "score_threshold" not in request:
+                assert [len(group["hits"]) for group in groups] == [min(3, sizes[group["id"]]) for group in groups] and len(groups) == 10
+
+
+def test_a_grouped_sample_does_not_read_all_points(site):
+    node = create_documents(site, {"vectors": {"size": 1, "distance": "Dot"}, "hnsw_config": {"m": 0}}, lambda n: [n], lambda n: n // 2)
+    body = {"query": {"sample": "random"}, "group_by": "indexed"}
+    response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S)
+    assert [len(group["hits"]) for group in response.json()["result"]["groups"]] == [2] * 10
+    assert max(map(int, re.findall(r'"limit":(\d+)', response.text))) < 1_000
 
 
 def test_later_rounds_keep_the_hits_that_wider_prefetches_do_not_return(site):

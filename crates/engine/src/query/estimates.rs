@@ -34,6 +34,13 @@ impl From<Estimates> for Shortlist {
 }
 
 impl Shortlist {
+    /// Returns the candidates in the order of their estimates.
+    pub(super) fn into_hits(self, metric: Metric) -> Vec<Hit> {
+        let mut hits: Vec<Hit> = self.estimates.candidates.into_iter().map(|one| one.hit).collect();
+        hits.sort_unstable_by(|a, b| hit_order(metric, a, b));
+        hits
+    }
+
     /// Returns each candidate with the first rank that it may have.
     fn candidates(&self) -> impl Iterator<Item = (usize, &Hit)> {
         self.rescored.iter().chain(&self.estimates.candidates).map(|one| (one.first_rank, &one.hit))

@@ -5,6 +5,7 @@
 //! field, too. Queries with prefetches are grouped in [`rounds`].
 
 mod rounds;
+mod survey;
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -134,7 +135,7 @@ impl Engine {
         grouping: &Grouping,
         options: ReadOptions,
     ) -> Result<Vec<HitsOfGroup>, Error> {
-        if !level.prefetches.is_empty() || matches!(level.core.ranking, Resolved::Mmr { .. } | Resolved::Sample) {
+        if !level.prefetches.is_empty() || matches!(level.core.ranking, Resolved::Mmr { .. }) {
             return Box::pin(self.grouped_in_rounds(route, level, grouping, options)).await;
         }
         let unfiltered_max = if is_indexed(route, &grouping.path) { 0 } else { HITS_UNFILTERED_MAX };

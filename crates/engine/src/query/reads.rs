@@ -39,6 +39,9 @@ pub struct LevelRead {
     /// Whether the response may be [`Part::Estimated`]. It is sent after the `fields`.
     #[serde(skip)]
     may_estimate: bool,
+    /// Whether such estimates are taken for hits.
+    #[serde(skip)]
+    is_rough: bool,
 }
 
 /// One shard's hits.
@@ -67,7 +70,12 @@ fn code_use(options: &SearchOptions) -> QuantizationParams {
 impl LevelRead {
     /// A read of the `wanted` best points of the whole collection.
     pub fn new(core: Arc<Core>, wanted: usize) -> LevelRead {
-        LevelRead { core, among: None, wanted, fields: None, may_estimate: false }
+        LevelRead { core, among: None, wanted, fields: None, may_estimate: false, is_rough: false }
+    }
+
+    /// Like [`LevelRead::new`], but the scores may be estimates, and then no vectors are read.
+    pub(super) fn rough(core: Arc<Core>, wanted: usize) -> LevelRead {
+        LevelRead { may_estimate: true, is_rough: true, ..LevelRead::new(core, wanted) }
     }
 
     /// Restricts the read to these points, which have passed its filter already.
@@ -150,7 +158,7 @@ impl LevelRead {
             .fields
             .clone()
             .map(|fields| ResultFields { with_payload: tenant.widened(&fields.with_payload), ..fields });
-        LevelRead { fields, ..LevelRead::new(Arc::new(core), self.wanted) }
+        LevelRead { core: Arc::new(core), among: None, fields, ..*self }
     }
 
     fn rank(&self, shard: &Shard, scoring: &Scoring, order: Metric, stop: &Stop) -> Result<Part, ReadError> {
@@ -170,7 +178,7 @@ impl LevelRead {
         for (place, part) in parts.into_iter().enumerate() {
             match part {
                 Part::Ids(part) => ids.push(part),
-                Part::Estimated(_) => unreachable!("the last round has replaced all estimates"),
+                Part::Estimated(list) => hits.push(list.into_hits(self.core.metric)),
                 Part::Hits(part) | Part::Fetched(part, _) => hits.push(part),
                 Part::Ordered(part) => ordered.extend(part.into_iter().map(|(value, id)| (value, id, place))),
                 Part::Sampled(part) => samples.extend(part.into_iter().map(|(key, id)| (key, id, place))),
@@ -331,12 +339,12 @@ impl ShardRead for LevelRead {
             Resolved::Nearest(Vector::Dense(_)) | Resolved::Mmr { query: Vector::Dense(_), .. }
         );
         let is_plain = self.among.is_none() && self.fields.is_none() && self.cutoff_for_reads().is_none();
-        (is_dense && is_plain && self.wanted <= estimates::HITS_MAX)
+        (is_dense && is_plain && !self.is_rough && self.wanted <= estimates::HITS_MAX)
             .then(|| LevelRead { may_estimate: true, ..LevelRead::new(Arc::clone(&self.core), self.wanted) })
     }
 
     fn next_round(&self, parts: &mut [(Part, ShardAnswer)]) -> Vec<(usize, LevelRead)> {
-        estimates::next_round(self, parts)
+        if self.is_rough { Vec::new() } else { estimates::next_round(self, parts) }
     }
 
     fn add_round(&self, part: &mut (Part, ShardAnswer), later: (Part, ShardAnswer)) {

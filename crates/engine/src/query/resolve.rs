@@ -240,7 +240,7 @@ fn tree(
 }
 
 /// Whether the level compares vectors.
-fn is_of_vector(ranking: &Resolved) -> bool {
+pub(super) fn is_of_vector(ranking: &Resolved) -> bool {
     matches!(ranking, Resolved::Nearest(_) | Resolved::Mmr { .. } | Resolved::Custom(_))
 }
 

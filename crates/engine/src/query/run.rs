@@ -65,7 +65,7 @@ impl Engine {
     }
 
     /// Gives the hits of a level their scores in its prefetches, if these were asked for.
-    pub(super) fn with_prefetch_scores(
+    fn with_prefetch_scores(
         &self,
         route: &CollectionRoute,
         level: &Level,
@@ -91,19 +91,15 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<ScoredHit>, Error> {
         let wanted = page.needed();
-        let at_least = |hits: Vec<ScoredHit>| -> Vec<ScoredHit> {
-            let passes = |hit: &ScoredHit| level.core.score_threshold.is_none_or(|least| hit.score >= least);
-            hits.into_iter().filter(passes).take(wanted).collect()
-        };
         match &level.core.ranking {
             Resolved::Mmr { query, mmr } => {
                 Box::pin(self.run_mmr(route, (level, lists), (query, *mmr), page, options)).await
             }
-            Resolved::Fusion(fusion) => Ok(at_least(fusion::fuse(fusion, lists))),
+            Resolved::Fusion(fusion) => Ok(level.best_above_threshold(fusion::fuse(fusion, lists), wanted)),
             Resolved::Formula(formula) => {
                 let read = RescoringRead::new(formula, lists, route.shards.len());
                 let hits = self.gather_one(route, read, options).await?.map_err(Error::Formula)?;
-                Ok(at_least(hits))
+                Ok(level.best_above_threshold(hits, wanted))
             }
             Resolved::Rerank(rerank) => {
                 let hits = Box::pin(self.run_rerank(route, (level, rerank), lists, options)).await?;
@@ -161,6 +157,12 @@ impl Level {
     /// Whether one read answers it.
     pub(super) fn is_plain(&self) -> bool {
         self.prefetches.is_empty() && !matches!(self.core.ranking, Resolved::Mmr { .. })
+    }
+
+    /// Applies the threshold and a limit to the hits of a fusion or a formula.
+    pub(super) fn best_above_threshold(&self, hits: Vec<ScoredHit>, limit: usize) -> Vec<ScoredHit> {
+        let passes = |hit: &ScoredHit| self.core.score_threshold.is_none_or(|least| hit.score >= least);
+        hits.into_iter().filter(passes).take(limit).collect()
     }
 
     /// Returns a number that is the same for queries that probably have a similar cost.
