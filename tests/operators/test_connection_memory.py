@@ -9,6 +9,7 @@ import socket
 import grpc
 import h2.connection
 import h2.events
+import h2.settings
 import pytest
 from deployment import WAIT_S, eventually, start
 from qdrant_client import grpc as pb
@@ -157,3 +158,34 @@ def test_unread_small_responses_on_many_connections(node, stack, connection_coun
             client.send(f"{POINTS}/scroll", {"accept-encoding": encoding}, [json.dumps({"offset": 1, "limit": limit}).encode()])
         client.wait_for_responses(stream_count)
     assert peak_mib(node) < LIMIT_MIB
+
+
+@pytest.mark.parametrize(
+    ("path", "window", "connection_count"),
+    [("/healthz", 0, 300), ("/qdrant.Points/Count", 0, 600), ("/grpc.health.v1.Health/Watch", 65_535, 300), ("/healthz", 65_535, 2_000)],
+    ids=["unread REST", "unread gRPC", "endless gRPC", "ended"],
+)
+def test_tiny_responses_on_many_connections(node, stack, path, window, connection_count):
+    """Each connection makes 250 calls at once, and then stays idle. They all send the same bytes."""
+    connection, is_grpc = h2.connection.H2Connection(), path != "/healthz"
+    connection.initiate_connection()
+    connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: window})
+    head = {":method": "POST" if is_grpc else "GET", ":scheme": "http", ":authority": "127.0.0.1", ":path": path} | GRPC
+    message = count_request(1).SerializeToString() if "Count" in path else b""
+    for stream in range(1, 500, 2):
+        connection.send_headers(stream, list(head.items()), end_stream=not is_grpc)
+        if is_grpc:
+            connection.send_data(stream, b"\0" + len(message).to_bytes(4) + message, end_stream=True)
+    calls = connection.data_to_send()
+    for _ in range(connection_count):
+        client = stack.enter_context(socket.create_connection(("127.0.0.1", node.grpc_port if is_grpc else node.http_port), WAIT_S))
+        client.sendall(calls)
+        answered = set()
+        with client.makefile("rb") as frames:
+            while len(answered) < 250:
+                assert len(frame := frames.read(9)) == 9
+                frames.read(int.from_bytes(frame[:3]))
+                answered |= {int.from_bytes(frame[5:])} - {0}
+    assert peak_mib(node) < LIMIT_MIB
+    assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
+    assert count(node, {}) == 1

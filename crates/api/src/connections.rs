@@ -6,7 +6,10 @@
 //!   call waits for a place, connections that have been idle for a while are closed.
 //! - **More connections may be open than there are places.** Calls may wait on half of these, further ones are refused. So
 //!   there is always a connection that can be closed for a new one: the oldest that has no place and does not wait for one.
+//! - **HTTP/2 connections hold memory between calls,** for responses that are not read and for streams that have ended. If the node lacks
+//!   memory, the idle ones that hold the most are closed.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -17,6 +20,7 @@ use std::time::{Duration, Instant};
 use axum::http::Extensions;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use quiver_core::memory::Memory;
 use quiver_service::Need;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -30,6 +34,12 @@ const IDLE_MIN: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait of a call for a place. Its client may be gone: that shows only when the request's body is read.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// An HTTP/2 connection keeps room for as many streams as it has ever carried at once. These are the room for one, and their limit.
+const KEPT_STREAM_BYTES: u64 = 1_536;
+const STREAMS_MAX: u64 = 256;
+/// Connections are closed for lack of memory only if they have been idle for this long. They are looked at four times as often at most.
+const SHED_IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// The connections of one listener.
 pub struct ConnectionLimit {
@@ -45,6 +55,8 @@ pub struct ConnectionLimit {
     all: Queue,
     /// Connections with a place.
     served: Queue,
+    /// When connections were last looked at for lack of memory.
+    shed_at: Mutex<Instant>,
     /// How long a connection must have been idle to lose its place.
     pub idle_min: Duration,
 }
@@ -59,6 +71,7 @@ impl ConnectionLimit {
             first_in_line: tokio::sync::Mutex::default(),
             all: Queue::default(),
             served: Queue::default(),
+            shed_at: Mutex::new(Instant::now()),
             idle_min: IDLE_MIN,
         }
     }
@@ -69,6 +82,7 @@ impl ConnectionLimit {
         let permit = acquire(&self.open, || self.all.close_first(is_spare)).await;
         let connection = Arc::new(ConnectionState {
             unsent_bytes: AtomicU64::new(0),
+            stream_count: AtomicU64::new(0),
             // A listener on all addresses sees those of IPv4 as part of IPv6.
             client: client.to_canonical(),
             limit: Arc::clone(self),
@@ -83,6 +97,24 @@ impl ConnectionLimit {
         });
         self.all.push(&connection);
         connection
+    }
+
+    /// Closes the idle connections that hold the most memory, until all together hold at most `bytes_max`.
+    fn shed(&self, bytes_max: u64) {
+        let Some(mut shed_at) = self.shed_at.try_lock().filter(|at| at.elapsed() >= SHED_IDLE_MIN / 4) else { return };
+        *shed_at = Instant::now();
+        let mut open: Vec<_> =
+            self.all.0.lock().iter().filter_map(Weak::upgrade).map(|one| (one.held_bytes(), one)).collect();
+        let mut held_bytes: u64 = open.iter().map(|(bytes, _)| bytes).sum();
+        open.retain(|(_, one)| one.is_idle_for(SHED_IDLE_MIN));
+        open.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        for (bytes, connection) in open {
+            if held_bytes <= bytes_max || bytes == 0 {
+                return;
+            }
+            connection.close();
+            held_bytes -= bytes;
+        }
     }
 
     /// Waits for a place, for which an idle connection may have to close.
@@ -130,9 +162,7 @@ impl Queue {
             let Some(connection) = next.upgrade() else { continue };
             queue.push_back(next);
             if may_close(&connection) {
-                connection.must_close.store(true, Ordering::Release);
-                connection.reader.wake();
-                return;
+                return connection.close();
             }
         }
     }
@@ -152,6 +182,8 @@ pub struct ConnectionState {
     written_ms: AtomicU64,
     /// The memory of its responses that have not been sent yet.
     pub(crate) unsent_bytes: AtomicU64,
+    /// The number of HTTP/2 streams that it has carried.
+    stream_count: AtomicU64,
     has_unread_body: AtomicBool,
     must_close: AtomicBool,
     reader: AtomicWaker,
@@ -168,6 +200,28 @@ impl ConnectionState {
         // It is in use again: another one is closed instead.
         self.must_close.store(false, Ordering::Release);
         CallUnderWay(Arc::clone(self))
+    }
+
+    /// Counts a request that has arrived over HTTP/2. If the node lacks memory, other connections may have to close.
+    pub(crate) fn begin_stream(&self, memory: &Memory) {
+        self.stream_count.fetch_add(1, Ordering::Relaxed);
+        if memory.budget().is_congested() || memory.is_short() {
+            self.limit.shed(memory.limit_bytes() / 16);
+        }
+    }
+
+    /// Returns how much memory it may hold for HTTP/2 streams. It is not known how many of them were open at once.
+    fn held_bytes(&self) -> u64 {
+        match self.stream_count.load(Ordering::Relaxed) {
+            0 => 0,
+            count => count.min(STREAMS_MAX) * KEPT_STREAM_BYTES + self.unsent_bytes.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Closes it, unless a call begins first.
+    fn close(&self) {
+        self.must_close.store(true, Ordering::Release);
+        self.reader.wake();
     }
 
     /// Returns whether a call is in flight.
@@ -190,7 +244,7 @@ impl ConnectionState {
         self.written_ms.store(after, Ordering::Release);
     }
 
-    /// Whether the connection must be closed for another. Called when a read is pending; if not, the reader is woken
+    /// Whether the connection must be closed for another. Called when a read or a write is pending; if not, its task is woken
     /// later.
     pub fn poll_must_close(&self, context: &Context<'_>) -> bool {
         self.reader.register(context.waker());

@@ -18,6 +18,9 @@ use crate::connections::ConnectionState;
 /// The connection gets copies of at most this size, so that it holds little of a response that is dropped.
 const PIECE_BYTES: usize = 128 << 10;
 
+/// What a connection holds for each response besides its body, such as its task and its headers.
+const RESPONSE_BYTES: u64 = 8 << 10;
+
 /// A connection that has more unsent data than this counts as one that does not read.
 const BEHIND_BYTES: u64 = 256 << 10;
 const NOT_READ: &str = "the response was not read in time";
@@ -28,13 +31,13 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the body with its memory charged for as long as the process holds it. It is dropped at once if unread responses take too much
 /// memory, and its own connection is one of those that do not read. `encoder_bytes` is the memory of what will compress it.
+/// The `budget` is the node's, even if the account is not, so that unread responses cannot crowd out health checks.
 pub(crate) fn charged(
     body: Body,
     encoder_bytes: u64,
-    account: Account,
+    (account, budget): (Account, &Arc<Budget>),
     connection: Option<Arc<ConnectionState>>,
 ) -> Body {
-    let budget = Arc::clone(account.budget());
     let is_congested = budget.is_congested();
     if is_congested && connection.as_ref().is_some_and(|one| one.unsent_bytes.load(Relaxed) > BEHIND_BYTES) {
         return Body::from_stream(futures::stream::iter([Err::<Bytes, _>(NOT_READ)]));
@@ -43,6 +46,7 @@ pub(crate) fn charged(
         true => (account.bytes(), body),
         false => (account.bytes().min(PIECE_BYTES as u64), Body::new(Unsent::new(body, account))),
     };
+    let bytes = bytes + RESPONSE_BYTES;
     connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_add(bytes, Relaxed));
     Body::new(Counted {
         body,

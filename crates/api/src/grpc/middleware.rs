@@ -75,6 +75,8 @@ impl Middleware {
             return refusal(ApiError::unimplemented(request.uri().path().trim_start_matches('/')));
         };
         let connection = request.extensions().get::<Arc<ConnectionState>>().cloned();
+        let memory = state.service.memory();
+        connection.iter().for_each(|connection| connection.begin_stream(memory));
         let _call = connection.as_ref().filter(|_| need != Need::Nothing).map(ConnectionState::begin_call);
         let origin = state.responses.origin(&request);
         let explains = plan::is_wanted(request.headers());
@@ -86,7 +88,7 @@ impl Middleware {
             collection,
         };
         let given_up = |call: CallTrace| state.responses.tell(event(Code::Cancelled, None), origin.as_ref(), &call);
-        let budget = if need == Need::Nothing { &state.keyless_budget } else { state.service.memory().budget() };
+        let budget = if need == Need::Nothing { &state.keyless_budget } else { memory.budget() };
         let account = budget.open();
         let responding = pin!(with_trace_or(started, self.respond(method, need, request), given_up));
         let (mut response, seen) = account.run_future(responding).await;
@@ -103,7 +105,9 @@ impl Middleware {
         if code != Code::Ok {
             return response;
         }
-        response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), 0, account, connection)))
+        response.map(|body| {
+            Body::new(unsent::charged(axum::body::Body::new(body), 0, (account, memory.budget()), connection))
+        })
     }
 
     async fn respond(mut self, method: &'static str, need: Need, request: Request<Body>) -> Response<Body> {

@@ -15,7 +15,7 @@ use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Version
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, SizeHint};
-use quiver_meter::Budget;
+use quiver_core::memory::Memory;
 use quiver_service::{CallTrace, Need, Service, with_trace_or};
 use tower::Layer;
 use tower::util::MapRequestLayer;
@@ -92,7 +92,7 @@ struct Gate {
 pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Needs, paths: Paths) -> Router {
     let settings = Arc::clone(&rest.settings);
     let is_cors_enabled = settings.is_cors_enabled;
-    let budget = Arc::clone(service.memory().budget());
+    let memory = Arc::clone(service.memory());
     let gate = Arc::new(Gate { settings: Arc::clone(&settings), service, needs });
     let is_unmarked = |_, _, _: &HeaderMap, extensions: &Extensions| extensions.get::<Uncompressed>().is_none();
     let is_compressed = SizeAbove::new(ONE_PACKET_BYTES).and(NOT_FOR_FILES).and(is_unmarked);
@@ -100,7 +100,7 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
         .with_state(rest)
         // Each call of `layer` adds a box that is cloned for every request. In a tuple, the first layer is the outermost.
         .layer((
-            middleware::from_fn_with_state((settings, budget), observe),
+            middleware::from_fn_with_state((settings, memory), observe),
             CatchPanicLayer::custom(panic_response),
             middleware::from_fn_with_state(gate, check_caller),
         ))
@@ -205,7 +205,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 /// Records every response by its route, and adds the header with the applied log entries to responses of reads.
 /// The request has its account of memory from here on.
 async fn observe(
-    State((settings, budget)): State<(Arc<RestSettings>, Arc<Budget>)>,
+    State((settings, memory)): State<(Arc<RestSettings>, Arc<Memory>)>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -217,7 +217,13 @@ async fn observe(
     let event = |status, collection| ResponseEvent { method, route, status, started, collection };
     let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
     let accepts_encoding = request.headers().get(header::ACCEPT_ENCODING).is_some_and(|names| names != "identity");
-    let (account, connection) = (budget.open(), request.extensions().get().cloned());
+    let (budget, connection) = (memory.budget(), request.extensions().get::<Arc<ConnectionState>>().cloned());
+    if let Some(connection) = &connection
+        && request.version() == Version::HTTP_2
+    {
+        connection.begin_stream(&memory);
+    }
+    let account = budget.open();
     let (mut response, seen) = account.run_future(pin!(with_trace_or(started, next.run(request), given_up))).await;
     // Requests for all collections are not counted for any.
     let collection = seen.collection_id().filter(|_| route.starts_with(OF_A_COLLECTION));
@@ -237,7 +243,7 @@ async fn observe(
     }
     // Files are streamed, and have no size here.
     account.settle(size.lower() as usize);
-    response.map(|body| unsent::charged(body, encoder_bytes, account, connection))
+    response.map(|body| unsent::charged(body, encoder_bytes, (account, budget), connection))
 }
 
 /// The label of a method. Callers can send any text, so unknown ones share a label.
