@@ -18,6 +18,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out_dir.join("qdrant_descriptor.bin"), compiler.encode_file_descriptor_set())?;
 
+    let mut messages = tonic_prost_build::Config::new();
+    messages.prost_path("crate::packed_floats");
     tonic_prost_build::configure()
         .emit_rerun_if_changed(false)
         .codec_path("crate::codec::Codec")
@@ -25,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .generate_default_stubs(true)
         // Ordered like our payloads, so that answers are the same bytes every time.
         .btree_map(".")
-        .compile_fds(compiler.file_descriptor_set())?;
+        .compile_fds_with_config(compiler.file_descriptor_set(), messages)?;
 
     // Between nodes: another package, and no part of what reflection shows.
     let peer = protox::compile(["peer.proto"], [PROTOS])?;

@@ -132,10 +132,4 @@ impl Buf for Polled<'_> {
             self.rest = &[];
         }
     }
-
-    /// The components of vectors take no more memory than their bytes, and decoding them must be fast.
-    #[inline(always)]
-    fn get_f32_le(&mut self) -> f32 {
-        self.rest.get_f32_le()
-    }
 }

@@ -1,6 +1,7 @@
 //! The gRPC messages, servers and clients that are generated from `proto/`.
 
 pub mod codec;
+mod packed_floats;
 
 /// The protocol of clients.
 #[allow(clippy::all, clippy::pedantic, clippy::restriction, missing_docs, unreachable_pub, deprecated, rustdoc::all)]

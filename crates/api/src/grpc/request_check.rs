@@ -82,4 +82,15 @@ mod tests {
         let decoding = tokio::spawn(inspected(Arc::new(WaitsForTask), async move { request.message().await }));
         assert_eq!(decoding.await.unwrap().unwrap().map(|text| text.len()), Some(1 << 20));
     }
+
+    #[test]
+    fn the_components_of_a_vector_are_decoded_in_every_encoding_and_take_no_spare_room() {
+        let decode = |bytes: &[u8]| quiver_proto::qdrant::DenseVector::decode(bytes).map(|vector| vector.data);
+        let data = vec![0.5_f32; 33];
+        let packed = quiver_proto::qdrant::DenseVector { data: data.clone() }.encode_to_vec();
+        assert_eq!(decode(&packed).map(|data| (data.capacity(), data)), Ok((33, data.clone())));
+        let single = [&[0x0d][..], &2_f32.to_le_bytes()].concat();
+        assert_eq!(decode(&[&packed[..], &single, &packed].concat()), Ok([&data[..], &[2.0], &data].concat()));
+        assert!(decode(&packed[..packed.len() - 4]).is_err() && decode(&[0x0a, 3, 0, 0, 0]).is_err());
+    }
 }
