@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
 use quiver_control::{ReadKind, ShardRoute};
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
@@ -59,12 +60,12 @@ pub(crate) enum FetchOf {
 
 /// Points that were read, and that the caller may see.
 pub struct FetchedPoints {
-    records: HashMap<(usize, PointId), Record>,
+    records: HashMap<(usize, PointId), Record, RandomState>,
     labels: Vec<ShardLabel>,
     /// For a tenant, with the part of the payloads that is wanted: more is read, to tell whose they are.
     tenant: Option<(Arc<Tenant>, PayloadSelector)>,
     /// How many further times the answer has a point: with `order_by`, and in groups.
-    repeats: HashMap<(usize, PointId), usize>,
+    repeats: HashMap<(usize, PointId), usize, RandomState>,
     /// The form in which the caller wants the payloads. Those from other nodes arrive as text.
     form: PayloadForm,
     memory: Arc<RequestMemory>,
@@ -75,10 +76,10 @@ impl FetchedPoints {
     pub(super) fn new(route: &CollectionRoute, fetch: Option<&Fetch>, memory: &Arc<RequestMemory>) -> FetchedPoints {
         let wanted = |fetch: &Fetch| Some((Arc::clone(route.tenant.as_ref()?), fetch.with_payload.clone()));
         FetchedPoints {
-            records: HashMap::new(),
+            records: HashMap::default(),
             labels: route.labels(),
             tenant: fetch.and_then(wanted),
-            repeats: HashMap::new(),
+            repeats: HashMap::default(),
             form: fetch.map_or(PayloadForm::Parsed, |fetch| fetch.payload_form(route)),
             memory: Arc::clone(memory),
         }
@@ -281,7 +282,7 @@ impl Fetch {
         found.memory.add_answer(count * size_of::<Record>())?;
         let ids = match self.of {
             FetchOf::Hits(hits) => {
-                let mut seen = HashSet::with_capacity(count);
+                let mut seen = HashSet::with_capacity_and_hasher(count, RandomState::default());
                 let mut ids: Vec<Vec<PointId>> = vec![Vec::new(); route.shards.len()];
                 for (place, id) in hits {
                     match ids.get_mut(place) {
@@ -335,7 +336,7 @@ pub(crate) fn with_keys<'a>(wanted: &'a PayloadSelector, paths: impl Iterator<It
 
 /// Returns the IDs that each shard owns, without repetitions. Shards that own the same ones share their list.
 fn owned_by(shards: &[ShardRoute], ids: &[PointId]) -> Vec<Arc<[PointId]>> {
-    let mut seen = HashSet::with_capacity(ids.len());
+    let mut seen = HashSet::with_capacity_and_hasher(ids.len(), RandomState::default());
     let distinct: Vec<(u64, &PointId)> =
         ids.iter().filter(|id| seen.insert(*id)).map(|id| (id.hash_slot(), id)).collect();
     let mut lists: Vec<Arc<[PointId]>> = Vec::with_capacity(shards.len());
