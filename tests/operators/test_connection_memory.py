@@ -5,6 +5,7 @@ import json
 import random
 import resource
 import socket
+import time
 
 import grpc
 import h2.connection
@@ -162,8 +163,13 @@ def test_unread_small_responses_on_many_connections(node, stack, connection_coun
 
 @pytest.mark.parametrize(
     ("path", "window", "connection_count"),
-    [("/healthz", 0, 300), ("/qdrant.Points/Count", 0, 600), ("/grpc.health.v1.Health/Watch", 65_535, 300), ("/healthz", 65_535, 2_000)],
-    ids=["unread REST", "unread gRPC", "endless gRPC", "ended"],
+    [
+        pytest.param("/healthz", 0, 40, id="unread"),
+        pytest.param("/grpc.health.v1.Health/Watch", 65_535, 40, id="endless"),
+        pytest.param("/healthz", 0, 300, id="many unread", marks=pytest.mark.long),
+        pytest.param("/qdrant.Points/Count", 0, 600, id="many unread over gRPC", marks=pytest.mark.long),
+        pytest.param("/healthz", 65_535, 2_000, id="many ended", marks=pytest.mark.long),
+    ],
 )
 def test_tiny_responses_on_many_connections(node, stack, path, window, connection_count):
     """Each connection makes 250 calls at once, and then stays idle. They all send the same bytes."""
@@ -177,7 +183,10 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
         if is_grpc:
             connection.send_data(stream, b"\0" + len(message).to_bytes(4) + message, end_stream=True)
     calls = connection.data_to_send()
-    for _ in range(connection_count):
+    for number in range(connection_count):
+        if number == 20:
+            # Connections are closed only after a second without use.
+            time.sleep(1)
         client = stack.enter_context(socket.create_connection(("127.0.0.1", node.grpc_port if is_grpc else node.http_port), WAIT_S))
         client.sendall(calls)
         answered = set()
@@ -187,5 +196,7 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
                 frames.read(int.from_bytes(frame[:3]))
                 answered |= {int.from_bytes(frame[5:])} - {0}
     assert peak_mib(node) < LIMIT_MIB
+    transport = "gRPC" if is_grpc else "REST"
+    eventually(lambda: node.metric(f'open_connections{{transport="{transport}"}}') < connection_count)
     assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
     assert count(node, {}) == 1

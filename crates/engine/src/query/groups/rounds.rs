@@ -4,7 +4,7 @@
 //! points of the *open* groups, which are those that are short or not found yet. So no round costs much more than the query itself.
 
 use std::cmp::Ordering;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
@@ -12,7 +12,7 @@ use quiver_model::query::{Direction, GroupId};
 use quiver_model::{Condition, Filter};
 
 use super::survey::Survey;
-use super::{GROWTH, Grouping, HitsOfGroup, in_groups, is_indexed, outside_groups};
+use super::{GROWTH, Grouping, HitsOfGroup, Keyed, in_groups, is_indexed, outside_groups};
 use crate::merge::{Page, ScoredHit};
 use crate::query::fusion::fuse;
 use crate::query::resolve::{Core, Level, Resolved, is_of_vector};
@@ -51,30 +51,49 @@ impl Engine {
         }
         let mut survey =
             (!is_indexed(route, &grouping.path)).then(|| Survey::new(self, route, &level, grouping, options));
-        let mut previous = None;
         for _ in 0..LATER_ROUNDS_MIN.max(PREFETCH_HITS_MAX / limit_min) {
             let open = OpenGroups::new(&groups, grouping);
             if open.missing_count == 0 || root.is_past_threshold() {
                 break;
             }
-            let filter = match &mut survey {
-                Some(survey) => survey.filter(&open, &found).await?,
-                None => Some(open.filter()),
+            let usable = match &mut survey {
+                Some(survey) => survey.usable_points(&open, &found).await?,
+                None => Some(Condition::Filter(Box::new(open.filter()))),
             };
-            // The same filter would find the same hits.
-            if filter.is_none() || filter == previous {
-                break;
-            }
-            let hits = round.run(&mut root, limit, filter.as_ref()).await?;
+            let Some(usable) = usable else { break };
+            // A formula gives a point a higher score if more prefetches find it, which is easier now. So the earlier hits get that chance too.
+            let kept = groups.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone());
+            let among = Filter { should: vec![usable, Condition::HasId(kept.collect())], ..Filter::default() };
+            let hits = update_scores(&mut found, round.run(&mut root, limit, Some(&among)).await?);
             let mut new = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
             // A point must not bring a closed group that it is in too, because the other points of that were not searched.
             new.iter_mut().for_each(|(_, ids)| ids.retain(|id| open.contains(id)));
             found.extend(new);
             found.sort_by(|(a, _), (b, _)| order(&level.core, a, b));
-            (groups, previous) = (grouping.groups(&found)?, filter);
+            let more = grouping.groups(&found)?;
+            if size(&more) <= size(&groups) {
+                break;
+            }
+            groups = more;
         }
         Ok(groups)
     }
+}
+
+/// Returns the numbers of groups and of hits.
+fn size(groups: &[HitsOfGroup]) -> (usize, usize) {
+    (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum())
+}
+
+/// Gives the points that were `found` before their scores among `hits`, and returns the other hits.
+fn update_scores(found: &mut Keyed, hits: Vec<ScoredHit>) -> Vec<ScoredHit> {
+    let known: HashSet<_> = found.iter().map(|(hit, _)| hit.point()).collect();
+    let (again, new): (Vec<_>, Vec<_>) = hits.into_iter().partition(|hit| known.contains(&hit.point()));
+    let scores: HashMap<_, _> = again.iter().map(|hit| ((hit.place, &hit.id), hit.score)).collect();
+    for (hit, _) in found {
+        hit.score = scores.get(&(hit.place, &hit.id)).copied().unwrap_or(hit.score);
+    }
+    new
 }
 
 /// Compares two hits of a query. The better one is less.
@@ -114,12 +133,10 @@ impl<'a> OpenGroups<'a> {
         self.listed.contains(id) != self.takes_new
     }
 
-    /// Returns a filter that all of their points pass. It is equal for the same groups.
+    /// Returns a filter that all of their points pass.
     fn filter(&self) -> Filter {
-        let mut ids: Vec<&GroupId> = self.listed.iter().copied().collect();
-        ids.sort_unstable();
-        let path = &self.grouping.path;
-        if self.takes_new { outside_groups(path, ids.into_iter()) } else { in_groups(path, ids.into_iter()) }
+        let (path, ids) = (&self.grouping.path, self.listed.iter().copied());
+        if self.takes_new { outside_groups(path, ids) } else { in_groups(path, ids) }
     }
 }
 
@@ -127,28 +144,39 @@ impl<'a> OpenGroups<'a> {
 struct Branch<'a> {
     level: &'a Level,
     prefetches: Vec<Branch<'a>>,
-    /// For a fusion, the number of hits that it has ranked, and the lowest score.
-    ranked: Option<(usize, f32)>,
+    /// For a fusion, all hits of its earlier rounds, best first.
+    ranked: Vec<ScoredHit>,
 }
 
 impl Branch<'_> {
     fn new(level: &Level) -> Branch<'_> {
-        Branch { level, prefetches: level.prefetches.iter().map(Branch::new).collect(), ranked: None }
+        Branch { level, prefetches: level.prefetches.iter().map(Branch::new).collect(), ranked: Vec::new() }
     }
 
-    /// Ranks the hits of a fusion behind those of its earlier rounds. Their own scores come from their places among the points of a few groups,
-    /// and are therefore far too high. The new ones continue to fall like reciprocal ranks.
-    fn rank_behind_earlier(&mut self, hits: &mut [ScoredHit]) {
-        let (count, lowest) = self.ranked.unwrap_or_default();
-        for (number, hit) in (1..).zip(hits.iter_mut()).filter(|_| count > 0) {
-            hit.score = (lowest - lowest.abs() * (number as f32 / (count + number) as f32)).max(f32::MIN);
+    /// Ranks the new hits of a fusion behind those of its earlier rounds, which keep their scores. A later round ranks the points of only a few
+    /// groups, so its own scores are far too high. Instead, the scores continue to fall like reciprocal ranks.
+    fn rank_behind_earlier(&mut self, hits: Vec<ScoredHit>) -> Vec<ScoredHit> {
+        let (count, lowest) = (self.ranked.len(), self.ranked.last().map(|hit| hit.score));
+        let earlier: HashMap<_, _> = self.ranked.iter().map(|hit| hit.point()).zip(0..).collect();
+        let (mut places, mut new): (Vec<usize>, Vec<ScoredHit>) = Default::default();
+        for hit in hits {
+            match earlier.get(&hit.point()) {
+                Some(place) => places.push(*place),
+                None => new.push(hit),
+            }
         }
-        self.ranked = hits.last().map(|last| (count + hits.len(), last.score)).or(self.ranked);
+        for (number, hit) in (1..).zip(&mut new) {
+            let fallen = |lowest: f32| lowest - lowest.abs() * (number as f32 / (count + number) as f32);
+            hit.score = lowest.map_or(hit.score, fallen).max(f32::MIN);
+        }
+        places.sort_unstable();
+        self.ranked.extend(new);
+        places.into_iter().chain(count..self.ranked.len()).map(|place| self.ranked[place].clone()).collect()
     }
 
     /// Returns whether it can have no further hits, because they would have to pass a fusion that has reached its threshold.
     fn is_past_threshold(&self) -> bool {
-        self.ranked.zip(self.level.core.score_threshold).is_some_and(|((_, lowest), threshold)| lowest < threshold)
+        self.ranked.last().zip(self.level.core.score_threshold).is_some_and(|(last, threshold)| last.score < threshold)
             || (!self.prefetches.is_empty() && self.prefetches.iter().all(Branch::is_past_threshold))
     }
 }
@@ -181,9 +209,6 @@ impl<'a> Round<'a> {
                 let narrowed = among.map(|among| narrowed(level, among.clone())).transpose()?;
                 return engine.run_level(route, narrowed.as_ref().unwrap_or(level), page, options).await;
             }
-            if branch.is_past_threshold() {
-                return Ok(Vec::new());
-            }
             let among = among.map(|among| scorable(level, among)).transpose()?;
             let running = branch.prefetches.iter_mut().map(|prefetch| {
                 let is_mmr = matches!(prefetch.level.core.ranking, Resolved::Mmr { .. });
@@ -194,9 +219,7 @@ impl<'a> Round<'a> {
             let Resolved::Fusion(fusion) = &level.core.ranking else {
                 return engine.rank(route, level, &lists, page, options).await;
             };
-            let mut hits = fuse(fusion, &lists);
-            branch.rank_behind_earlier(&mut hits);
-            Ok(level.best_above_threshold(hits, limit))
+            Ok(level.best_above_threshold(branch.rank_behind_earlier(fuse(fusion, &lists)), limit))
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the points of open groups if the field has no index.
 //!
-//! A filter on that field may have to read the payloads of the whole collection. Instead, the innermost prefetches look far ahead without
-//! reading vectors where they can avoid it, and the groups of their hits are read once.
+//! A filter on that field may have to read the payloads of the whole collection. Instead, the innermost prefetches look far ahead, with
+//! estimates where vectors would have to come from a disk, and the groups of their hits are read once.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -44,8 +44,12 @@ impl<'a> Survey<'a> {
         Survey { engine, route, root, grouping, options, limits: &LIMITS, points: Keyed::new() }
     }
 
-    /// Returns a filter for the points of the open groups that were not `found` yet, or `None` if there are none.
-    pub(super) async fn filter(&mut self, open: &OpenGroups<'_>, found: &Keyed) -> Result<Option<Filter>, Error> {
+    /// Returns a condition for the points of the open groups that were not `found` yet, or `None` if there are none.
+    pub(super) async fn usable_points(
+        &mut self,
+        open: &OpenGroups<'_>,
+        found: &Keyed,
+    ) -> Result<Option<Condition>, Error> {
         let found: HashSet<_> = found.iter().map(|(hit, _)| hit.point()).collect();
         loop {
             let usable = self
@@ -58,8 +62,7 @@ impl<'a> Survey<'a> {
                     self.limits = rest;
                     self.look_ahead(limit).await?;
                 }
-                _ if ids.is_empty() => return Ok(None),
-                _ => return Ok(Some(Filter { must: vec![Condition::HasId(ids)], ..Filter::default() })),
+                _ => return Ok((!ids.is_empty()).then_some(Condition::HasId(ids))),
             }
         }
     }
