@@ -367,18 +367,11 @@ def test_short_documents_cost_about_as_many_reads_as_the_query_without_groups(si
     requests += [{"prefetch": [first, b], "query": {"fusion": fusion}} for first in (a, reranked) for fusion in ("rrf", "dbsf")]
     for request in (one | {"limit": 10} for one in requests):
         usual = with_reads(node, lambda body=request: call(node, "POST", "/collections/c/points/query", body))[1]
-        groups, reads = with_reads(node, lambda body=request: grouped(node, body, group_by="indexed"))
-        assert 0 < reads <= 3 * usual, request
+        for key in ("plain", "indexed"):
+            groups, reads = with_reads(node, lambda body=request, key=key: grouped(node, body, group_by=key))
+            assert 0 < reads <= 3 * usual, (key, request)
         if "mmr" not in request["query"]:
             assert [len(group["hits"]) for group in groups] == [min(3, sizes[group["id"]]) for group in groups] and len(groups) == 10
-
-    # Without an index, the prefetch looks ahead. It reads no vectors for that unless they are cached, and after a start they are not.
-    stop(node)
-    start(node)
-    response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=reranked | {"group_by": "plain"}, timeout=WAIT_S)
-    stages = response.json()["plan"]["stages"]
-    assert any(stage["request"].get("limit") == 10_000 for stage in stages)
-    assert sum(shard.get("rescored", 0) for stage in stages for shard in stage["shards"]) < 400
 
 
 def test_a_grouped_sample_does_not_read_all_points(site):

@@ -73,7 +73,7 @@ impl LevelRead {
         LevelRead { core, among: None, wanted, fields: None, may_estimate: false, is_rough: false }
     }
 
-    /// Like [`LevelRead::new`], but a shard returns estimates if its vectors would have to come from a disk.
+    /// Like [`LevelRead::new`], but a shard returns estimates if its vectors are not in memory.
     pub(super) fn rough(core: Arc<Core>, wanted: usize) -> LevelRead {
         LevelRead { may_estimate: true, is_rough: true, ..LevelRead::new(core, wanted) }
     }

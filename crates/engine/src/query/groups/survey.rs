@@ -1,7 +1,7 @@
 //! Finds the points of open groups if the field has no index.
 //!
 //! A filter on that field may have to read the payloads of the whole collection. Instead, the innermost prefetches look far ahead, with
-//! estimates where vectors would have to come from a disk, and the groups of their hits are read once.
+//! estimates where vectors are not in memory, and the groups of their hits are read once.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;

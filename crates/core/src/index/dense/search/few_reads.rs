@@ -139,7 +139,7 @@ impl DenseIndex {
         self.can_skip_reads(params).then(|| self.search_or_scan(pin, scratch, query, request, stop)).transpose()
     }
 
-    /// Returns the candidates of a search instead of rescoring them, in no order, if their vectors would have to come from a disk. The hits
+    /// Returns the candidates of a search instead of rescoring them, in no order, if reading their vectors would be slow. The hits
     /// are valid only if there are no candidates, and are then those of [`DenseIndex::search`].
     pub fn search_or_estimate(
         &self,
@@ -148,7 +148,10 @@ impl DenseIndex {
         params: &SearchParams<'_>,
         stop: &Stop,
     ) -> Result<(SlotHits, Vec<SlotEstimate>), Stopped> {
-        let codes = self.rows.codes().filter(|_| self.rows.reads_disk() && self.can_skip_reads(params));
+        /// Reading this many vectors takes long even if they are cached.
+        const MANY_HITS: usize = 1_000;
+        let are_reads_slow = self.rows.reads_disk() || params.k >= MANY_HITS;
+        let codes = self.rows.codes().filter(|_| are_reads_slow && self.can_skip_reads(params));
         let Some((codes, center)) = codes.and_then(|codes| Some((codes, codes.center()?))) else {
             return Ok((self.search(pin, scratch, query, params, stop)?, Vec::new()));
         };
