@@ -296,12 +296,12 @@ def test_later_rounds_rescore_few_of_the_many_points_that_could_fill_the_groups(
         assert [len(group["hits"]) for group in found] == [3] * 5 and 0 < reads <= 400, body
 
 
-def create_documents(site, config, vector, key):
+def create_documents(site, config, vector, key, point_count=COUNT):
     """The payload fields `indexed` and `plain` have the same values."""
     start(node := site.node())
     call(node, "PUT", "/collections/c", config)
     call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "indexed", "field_schema": "integer"})
-    points = [{"id": n, "vector": vector(n), "payload": dict.fromkeys(["indexed", "plain"], key(n))} for n in range(COUNT)]
+    points = [{"id": n, "vector": vector(n), "payload": dict.fromkeys(["indexed", "plain"], key(n))} for n in range(point_count)]
     call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
     return node
 
@@ -314,22 +314,47 @@ def ids_of(groups):
     return [[hit["id"] for hit in group["hits"]] for group in groups]
 
 
-def test_a_later_round_is_the_query_among_the_open_groups(site):
+def test_a_formula_of_a_later_round_gets_the_scores_of_all_prefetches(site):
     """The first 100 hits of both prefetches are of one group. The second prefetch has the other points in reverse order."""
-    config = {"vectors": dict.fromkeys("ab", {"size": 1, "distance": "Dot"}), "hnsw_config": {"m": 0}}
-    node = create_documents(site, config, lambda n: {"a": [30_000 - n], "b": [30_000 if n < 100 else n]}, lambda n: int(n >= 100))
-    prefetch = [{"query": [1], "using": name, "limit": 100} for name in "ab"]
-    request = {"prefetch": prefetch, "query": {"formula": {"sum": ["$score[0]", "$score[1]"]}}, "limit": 3}
-    second = {"must": {"key": "indexed", "match": {"value": 1}}}
-    expected = [call(node, "POST", "/collections/c/points/query", request | more)["points"] for more in ({}, {"filter": second})]
+    config = {"vectors": {name: {"size": 1, "distance": "Dot"} for name in "ab"}, "hnsw_config": {"m": 0}}
+    rows = [(30_000 - n, 30_000 - n if n < 100 else 2 * n) for n in range(900)]
+    node = create_documents(site, config, lambda n: {"a": [rows[n][0]], "b": [rows[n][1]]}, lambda n: int(n >= 100), len(rows))
+    request = {"prefetch": [{"query": [1], "using": name} for name in "ab"], "query": {"formula": {"sum": ["$score[0]", "$score[1]"]}}}
     for key in ("indexed", "plain"):
-        assert [group["hits"] for group in grouped(node, request, group_by=key, limit=2)] == expected
+        hits = [hit for group in grouped(node, request, group_by=key, limit=2) for hit in group["hits"]]
+        assert [(hit["id"], hit["score"]) for hit in hits] == [(n, sum(rows[n])) for n in (0, 1, 2, 899, 898, 897)]
+
+
+@pytest.mark.parametrize(
+    "key", [lambda n: 2**63 + n // 200, lambda n: 1.5 if 100 <= n < 300 else n // 100], ids=["huge IDs", "points without a group"]
+)
+def test_points_that_no_filter_can_leave_out_hide_no_group(site, key):
+    node = create_documents(site, {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}, lambda n: [n], key, 1_000)
+    for field in ("indexed", "plain"):
+        groups = grouped(node, {"prefetch": {"query": [0]}, "query": [0]}, group_by=field, limit=3)
+        assert [len(group["hits"]) for group in groups] == [3] * 3
+
+
+def test_long_documents_cost_a_few_reads_each(site):
+    """The hundred chunks of each document are next to each other in the ranking."""
+    node = create_documents(site, RERANKED, lambda n: {"small": [n], "large": [ROWS[n].tolist()]}, lambda n: n // 100)
+    request = {"prefetch": {"query": [0], "using": "small"}, "query": [ROWS[7].tolist()], "using": "large", "limit": 100, "group_size": 1}
+    for key in ("indexed", "plain"):
+        groups, reads = with_reads(node, lambda key=key: grouped(node, request, group_by=key))
+        assert len(groups) == 100 and 0 < reads <= 700
+
+
+def test_a_prefetch_of_multivectors_does_not_look_far_ahead_for_short_groups(site):
+    node = create_documents(site, RERANKED, lambda n: {"large": [ROWS[n].tolist()]}, lambda n: n // 2, 4_000)
+    request = {"prefetch": {"query": [ROWS[7].tolist()], "using": "large"}, "query": {"fusion": "rrf"}, "group_by": "plain"}
+    groups, reads = with_reads(node, lambda: grouped(node, request))
+    assert [len(group["hits"]) for group in groups] == [2] * 10 and 0 < reads <= 300
 
 
 def test_later_rounds_follow_the_earlier_ones_in_a_fusion_and_obey_its_threshold(site):
     """The point with the ID n has the rank n in both prefetches, and so the score 2 / (n + 2)."""
     config = {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}
-    node = create_documents(site, config, lambda n: [n], lambda n: n % 2_000)
+    node = create_documents(site, config, lambda n: [n], lambda n: n % 2_000, 6_000)
     fused = {"prefetch": [{"query": [0]}] * 2, "query": {"fusion": "rrf"}}
     filled = [[n, n + 2_000, n + 4_000] for n in range(3)]
     for key in ("indexed", "plain"):
@@ -345,7 +370,7 @@ def test_later_rounds_follow_the_earlier_ones_in_a_fusion_and_obey_its_threshold
 def test_a_threshold_that_all_points_pass_removes_no_group(site):
     """The first points of the last group lack the vector that scores them."""
     config = {"vectors": dict.fromkeys("ab", {"size": 1, "distance": "Euclid"}), "hnsw_config": {"m": 0}}
-    node = create_documents(site, config, lambda n: {"a": [n]} | ({} if 5_000 <= n < 5_200 else {"b": [n]}), lambda n: 4 if n >= 5_000 else n % 4)
+    node = create_documents(site, config, lambda n: {"a": [n]} | ({} if 5_000 <= n < 5_200 else {"b": [n]}), lambda n: 4 if n >= 5_000 else n % 4, 6_000)
     request = {"prefetch": {"query": [0], "using": "a"}, "query": [0], "using": "b", "limit": 5, "score_threshold": 1e9}
     for key in ("indexed", "plain"):
         assert ids_of(grouped(node, request, group_by=key))[4] == [5_200, 5_201, 5_202]
@@ -375,7 +400,7 @@ def test_short_documents_cost_about_as_many_reads_as_the_query_without_groups(si
 
 
 def test_a_grouped_sample_does_not_read_all_points(site):
-    node = create_documents(site, {"vectors": {"size": 1, "distance": "Dot"}, "hnsw_config": {"m": 0}}, lambda n: [n], lambda n: n // 2)
+    node = create_documents(site, {"vectors": {"size": 1, "distance": "Dot"}, "hnsw_config": {"m": 0}}, lambda n: [n], lambda n: n // 2, 2_000)
     body = {"query": {"sample": "random"}, "group_by": "indexed"}
     response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S)
     assert [len(group["hits"]) for group in response.json()["result"]["groups"]] == [2] * 10

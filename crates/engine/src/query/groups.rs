@@ -136,7 +136,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<HitsOfGroup>, Error> {
         if !level.prefetches.is_empty() || matches!(level.core.ranking, Resolved::Mmr { .. }) {
-            return Box::pin(self.grouped_in_rounds(route, level, grouping, options)).await;
+            return Box::pin(rounds::Query { engine: self, route, root: &level, grouping, options }.groups()).await;
         }
         let unfiltered_max = if is_indexed(route, &grouping.path) { 0 } else { HITS_UNFILTERED_MAX };
         let (mut take, mut known_count) = (grouping.hit_count().max(HITS_FIRST), None);

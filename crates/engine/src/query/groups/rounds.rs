@@ -1,75 +1,90 @@
 //! Groups the hits of a query that cannot simply be asked for more, because it has prefetches or uses MMR.
 //!
-//! The query is repeated for as long as its groups are not full. All rounds have the same limits, but later ones search only among the
-//! points of the *open* groups, which are those that are short or not found yet. So no round costs much more than the query itself.
+//! The query is repeated for as long as its groups are not full. A later round scores only the hits so far, and a few points for each open
+//! group that a [`Survey`] has chosen. So its cost follows the size of the result.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
-use quiver_model::query::{Direction, GroupId};
+use quiver_model::query::Direction;
 use quiver_model::{Condition, Filter};
 
-use super::survey::Survey;
-use super::{GROWTH, Grouping, HitsOfGroup, Keyed, in_groups, is_indexed, outside_groups};
+use super::survey::{OpenGroups, Survey};
+use super::{GROWTH, Grouping, HitsOfGroup, Keyed};
 use crate::merge::{Page, ScoredHit};
 use crate::query::fusion::fuse;
-use crate::query::resolve::{Core, Level, Resolved, is_of_vector};
+use crate::query::resolve::{Core, Level, Resolved};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
 
 /// The least limit of each prefetch, because its own limit may leave most groups empty.
-const PREFETCH_LIMIT_MIN: usize = 100;
-/// Grouping raises no limit beyond this. The later rounds together get about as many hits from each prefetch.
-const PREFETCH_HITS_MAX: usize = 10_000;
-/// This many later rounds are allowed even if each is large.
-const LATER_ROUNDS_MIN: usize = 4;
+pub(super) const PREFETCH_LIMIT_MIN: usize = 100;
+/// A prefetch is not asked for more hits than this, unless its own limit is higher.
+pub(super) const PREFETCH_LIMIT_MAX: usize = 10_000;
+const LATER_ROUNDS_MAX: usize = 10;
 /// Hits that grouping asks of MMR, which compares each candidate with all picked ones.
 const MMR_HITS_MAX: usize = 1_000;
 
-impl Engine {
-    pub(super) async fn grouped_in_rounds(
-        &self,
-        route: &CollectionRoute,
-        level: Level,
-        grouping: &Grouping,
-        options: ReadOptions,
-    ) -> Result<Vec<HitsOfGroup>, Error> {
-        let limit_min = grouping.hit_count().clamp(PREFETCH_LIMIT_MIN, PREFETCH_HITS_MAX);
-        let limit = match level.core.ranking {
+/// A grouped query, with all that its rounds share.
+#[derive(Clone, Copy)]
+pub(super) struct Query<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) route: &'a CollectionRoute,
+    pub(super) root: &'a Level,
+    pub(super) grouping: &'a Grouping,
+    pub(super) options: ReadOptions,
+}
+
+/// How one round runs the prefetches.
+struct Round {
+    /// The least limit of each.
+    limit_min: usize,
+    /// The points that a later round is restricted to.
+    among: Option<Filter>,
+}
+
+impl<'a> Query<'a> {
+    /// Returns the least limit of each prefetch in the first round.
+    pub(super) fn limit_min(self) -> usize {
+        self.grouping.hit_count().clamp(PREFETCH_LIMIT_MIN, PREFETCH_LIMIT_MAX)
+    }
+
+    pub(super) async fn groups(self) -> Result<Vec<HitsOfGroup>, Error> {
+        let Query { engine, route, root, grouping, options } = self;
+        let limit = match root.core.ranking {
             Resolved::Mmr { .. } => grouping.hit_count().saturating_mul(GROWTH).min(MMR_HITS_MAX),
             _ => usize::MAX,
         };
-        let round = Round { engine: self, route, options, limit_min };
-        let mut root = Branch::new(&level);
-        let hits = round.run(&mut root, limit, None).await?;
-        let mut found = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
+        let mut tree = Branch::new(root);
+        let hits = self.run(&mut tree, limit, &Round { limit_min: self.limit_min(), among: None }).await?;
+        let mut found = engine.keys_of(route, root, &hits, grouping, options).await?.hits;
         let mut groups = grouping.groups(&found)?;
-        if level.prefetches.is_empty() {
+        if root.prefetches.is_empty() || tree.is_exhausted {
             return Ok(groups);
         }
-        let mut survey =
-            (!is_indexed(route, &grouping.path)).then(|| Survey::new(self, route, &level, grouping, options));
-        for _ in 0..LATER_ROUNDS_MIN.max(PREFETCH_HITS_MAX / limit_min) {
+        let mut survey = Survey::new(self, &hits);
+        for _ in 0..LATER_ROUNDS_MAX {
             let open = OpenGroups::new(&groups, grouping);
-            if open.missing_count == 0 || root.is_past_threshold() {
+            if open.is_empty() {
                 break;
             }
-            let usable = match &mut survey {
-                Some(survey) => survey.usable_points(&open, &found).await?,
-                None => Some(Condition::Filter(Box::new(open.filter()))),
-            };
-            let Some(usable) = usable else { break };
-            // A formula gives a point a higher score if more prefetches find it, which is easier now. So the earlier hits get that chance too.
-            let kept = groups.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone());
-            let among = Filter { should: vec![usable, Condition::HasId(kept.collect())], ..Filter::default() };
-            let hits = update_scores(&mut found, round.run(&mut root, limit, Some(&among)).await?);
-            let mut new = self.keys_of(route, &level, &hits, grouping, options).await?.hits;
-            // A point must not bring a closed group that it is in too, because the other points of that were not searched.
+            let mut ids = survey.choose(&open).await?;
+            if ids.is_empty() {
+                break;
+            }
+            // Every prefetch finds all of these, which raises their scores in a formula. So the earlier hits get that chance too.
+            ids.extend(groups.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone()));
+            let limit_min = self.limit_min().max(ids.len());
+            let round =
+                Round { limit_min, among: Some(Filter { must: vec![Condition::HasId(ids)], ..Filter::default() }) };
+            let hits = update_scores(&mut found, self.run(&mut tree, limit, &round).await?);
+            let mut new = engine.keys_of(route, root, &hits, grouping, options).await?.hits;
+            // A point must not bring a closed group that it is in too, because the other points of that were not scored.
             new.iter_mut().for_each(|(_, ids)| ids.retain(|id| open.contains(id)));
             found.extend(new);
-            found.sort_by(|(a, _), (b, _)| order(&level.core, a, b));
+            found.sort_by(|(a, _), (b, _)| order(&root.core, a, b));
             let more = grouping.groups(&found)?;
             if size(&more) <= size(&groups) {
                 break;
@@ -78,6 +93,46 @@ impl Engine {
         }
         Ok(groups)
     }
+
+    /// Returns the best hits of a level.
+    fn run<'b>(
+        self,
+        branch: &'b mut Branch<'_>,
+        limit: usize,
+        round: &'b Round,
+    ) -> BoxFuture<'b, Result<Vec<ScoredHit>, Error>>
+    where
+        'a: 'b,
+    {
+        let (Query { engine, route, options, .. }, page) = (self, Page { offset: 0, limit });
+        Box::pin(async move {
+            let level = branch.level;
+            let running = branch.prefetches.iter_mut().map(|prefetch| {
+                let limit_max = if is_mmr(prefetch.level) { MMR_HITS_MAX } else { usize::MAX };
+                self.run(prefetch, prefetch.level.core.limit.max(round.limit_min.min(limit_max)), round)
+            });
+            let lists = try_join_all(running.collect::<Vec<_>>()).await?;
+            let hits = match (&level.core.ranking, &round.among) {
+                (_, None) if lists.is_empty() => engine.run_level(route, level, page, options).await?,
+                (_, Some(among)) if lists.is_empty() => {
+                    engine.run_level(route, &narrowed(level, among.clone())?, page, options).await?
+                }
+                (Resolved::Fusion(fusion), _) => {
+                    level.best_above_threshold(branch.rank_behind_earlier(fuse(fusion, &lists)), limit)
+                }
+                _ => engine.rank(route, level, &lists, page, options).await?,
+            };
+            // MMR may have had too few candidates.
+            branch.is_exhausted = hits.len() < limit
+                && !is_mmr(level)
+                && (branch.is_past_threshold() || branch.prefetches.iter().all(|prefetch| prefetch.is_exhausted));
+            Ok(hits)
+        })
+    }
+}
+
+fn is_mmr(level: &Level) -> bool {
+    matches!(level.core.ranking, Resolved::Mmr { .. })
 }
 
 /// Returns the numbers of groups and of hits.
@@ -111,46 +166,20 @@ fn order(core: &Core, a: &ScoredHit, b: &ScoredHit) -> Ordering {
     }
 }
 
-/// The groups that can take more hits.
-pub(super) struct OpenGroups<'a> {
-    grouping: &'a Grouping,
-    /// Whether groups have yet to be found. If so, all are open except the `listed` ones, and otherwise only those.
-    takes_new: bool,
-    listed: HashSet<&'a GroupId>,
-    /// The number of hits that they lack together.
-    pub(super) missing_count: usize,
-}
-
-impl<'a> OpenGroups<'a> {
-    fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping) -> OpenGroups<'a> {
-        let takes_new = groups.len() < grouping.group_count;
-        let listed = groups.iter().filter(|(_, hits)| (hits.len() == grouping.group_size) == takes_new);
-        let missing_count = grouping.hit_count() - groups.iter().map(|(_, hits)| hits.len()).sum::<usize>();
-        OpenGroups { grouping, takes_new, listed: listed.map(|(id, _)| id).collect(), missing_count }
-    }
-
-    pub(super) fn contains(&self, id: &GroupId) -> bool {
-        self.listed.contains(id) != self.takes_new
-    }
-
-    /// Returns a filter that all of their points pass.
-    fn filter(&self) -> Filter {
-        let (path, ids) = (&self.grouping.path, self.listed.iter().copied());
-        if self.takes_new { outside_groups(path, ids) } else { in_groups(path, ids) }
-    }
-}
-
 /// A level of the query, with what it remembers from earlier rounds.
 struct Branch<'a> {
     level: &'a Level,
     prefetches: Vec<Branch<'a>>,
+    /// Whether higher limits would not have given it more hits in the last round.
+    is_exhausted: bool,
     /// For a fusion, all hits of its earlier rounds, best first.
     ranked: Vec<ScoredHit>,
 }
 
 impl Branch<'_> {
     fn new(level: &Level) -> Branch<'_> {
-        Branch { level, prefetches: level.prefetches.iter().map(Branch::new).collect(), ranked: Vec::new() }
+        let prefetches = level.prefetches.iter().map(Branch::new).collect();
+        Branch { level, prefetches, is_exhausted: false, ranked: Vec::new() }
     }
 
     /// Ranks the new hits of a fusion behind those of its earlier rounds, which keep their scores. A later round ranks the points of only a few
@@ -174,53 +203,9 @@ impl Branch<'_> {
         places.into_iter().chain(count..self.ranked.len()).map(|place| self.ranked[place].clone()).collect()
     }
 
-    /// Returns whether it can have no further hits, because they would have to pass a fusion that has reached its threshold.
+    /// Returns whether it is a fusion whose further hits would fail its threshold.
     fn is_past_threshold(&self) -> bool {
         self.ranked.last().zip(self.level.core.score_threshold).is_some_and(|(last, threshold)| last.score < threshold)
-            || (!self.prefetches.is_empty() && self.prefetches.iter().all(Branch::is_past_threshold))
-    }
-}
-
-/// What all levels and rounds share.
-#[derive(Clone, Copy)]
-struct Round<'a> {
-    engine: &'a Engine,
-    route: &'a CollectionRoute,
-    options: ReadOptions,
-    /// The least limit of each prefetch.
-    limit_min: usize,
-}
-
-impl<'a> Round<'a> {
-    /// Returns the best hits of a level. In a later round, these are only the points that pass `among`.
-    fn run<'b>(
-        self,
-        branch: &'b mut Branch<'_>,
-        limit: usize,
-        among: Option<&'b Filter>,
-    ) -> BoxFuture<'b, Result<Vec<ScoredHit>, Error>>
-    where
-        'a: 'b,
-    {
-        let (Round { engine, route, options, limit_min }, page) = (self, Page { offset: 0, limit });
-        Box::pin(async move {
-            let level = branch.level;
-            if level.prefetches.is_empty() {
-                let narrowed = among.map(|among| narrowed(level, among.clone())).transpose()?;
-                return engine.run_level(route, narrowed.as_ref().unwrap_or(level), page, options).await;
-            }
-            let among = among.map(|among| scorable(level, among)).transpose()?;
-            let running = branch.prefetches.iter_mut().map(|prefetch| {
-                let is_mmr = matches!(prefetch.level.core.ranking, Resolved::Mmr { .. });
-                let limit = prefetch.level.core.limit.max(if is_mmr { limit_min.min(MMR_HITS_MAX) } else { limit_min });
-                self.run(prefetch, limit, among.as_ref())
-            });
-            let lists = try_join_all(running.collect::<Vec<_>>()).await?;
-            let Resolved::Fusion(fusion) = &level.core.ranking else {
-                return engine.rank(route, level, &lists, page, options).await;
-            };
-            Ok(level.best_above_threshold(branch.rank_behind_earlier(fuse(fusion, &lists)), limit))
-        })
     }
 }
 
@@ -231,12 +216,4 @@ pub(super) fn narrowed(level: &Level, filter: Filter) -> Result<Level, Error> {
     Arc::make_mut(&mut level.core).filter = Some(own.merged(filter)).filter(|all| !all.is_empty()).map(Arc::new);
     quiver_meter::poll()?;
     Ok(level)
-}
-
-/// Restricts a filter to the points that have the vector of a level. Others would take their places in its prefetches in every round.
-pub(super) fn scorable(level: &Level, filter: &Filter) -> Result<Filter, Error> {
-    let mut filter = filter.clone();
-    filter.must.extend(is_of_vector(&level.core.ranking).then(|| Condition::HasVector(level.core.using.clone())));
-    quiver_meter::poll()?;
-    Ok(filter)
 }

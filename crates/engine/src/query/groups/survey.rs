@@ -1,106 +1,176 @@
-//! Finds the points of open groups if the field has no index.
+//! Chooses the points that a later round of a grouped query scores.
 //!
-//! A filter on that field may have to read the payloads of the whole collection. Instead, the innermost prefetches look far ahead, with
-//! estimates where vectors are not in memory, and the groups of their hits are read once.
+//! The innermost prefetches look further ahead than their limits, with estimates where vectors are not in memory. Of their hits, only
+//! the first few of each open group are chosen.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use quiver_model::query::SearchOptions;
-use quiver_model::{Condition, Filter};
+use quiver_model::query::{GroupId, SearchOptions};
+use quiver_model::{Condition, Filter, PointId, Vector};
 
-use super::rounds::{OpenGroups, narrowed, scorable};
-use super::{Grouping, Keyed};
+use super::rounds::{PREFETCH_LIMIT_MAX, PREFETCH_LIMIT_MIN, Query, narrowed};
+use super::{GROWTH, Grouping, HitsOfGroup, Keyed, in_groups, is_indexed, outside_groups};
+use crate::Error;
 use crate::merge::ScoredHit;
 use crate::query::reads::LevelRead;
-use crate::query::resolve::{Core, Level, Resolved};
-use crate::route::CollectionRoute;
-use crate::{Engine, Error, ReadOptions};
+use crate::query::resolve::{Core, Level, Resolved, is_of_vector};
 
-/// How far each prefetch looks. The second distance is used only if the first has too few points of the open groups.
-const LIMITS: [usize; 2] = [1_000, 10_000];
+/// Each look ahead goes this many times as far as the last one.
+const LOOK_FACTOR: usize = 10;
 
-/// The points that the prefetches of a query would find with far higher limits, and their groups.
-pub(super) struct Survey<'a> {
-    engine: &'a Engine,
-    route: &'a CollectionRoute,
-    root: &'a Level,
+/// The groups that can take more hits, which are the short ones and those that have yet to be found.
+#[derive(Clone)]
+pub(super) struct OpenGroups<'a> {
     grouping: &'a Grouping,
-    options: ReadOptions,
-    /// The limits that have not been used yet.
-    limits: &'static [usize],
-    points: Keyed,
+    /// The number of hits of each known group.
+    sizes: HashMap<&'a GroupId, usize>,
+}
+
+impl<'a> OpenGroups<'a> {
+    pub(super) fn new(groups: &'a [HitsOfGroup], grouping: &'a Grouping) -> OpenGroups<'a> {
+        OpenGroups { grouping, sizes: groups.iter().map(|(id, hits)| (id, hits.len())).collect() }
+    }
+
+    fn takes_new(&self) -> bool {
+        self.sizes.len() < self.grouping.group_count
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.takes_new() && self.sizes.values().all(|size| *size >= self.grouping.group_size)
+    }
+
+    pub(super) fn contains(&self, id: &GroupId) -> bool {
+        self.sizes.get(id).map_or(self.takes_new(), |size| *size < self.grouping.group_size)
+    }
+
+    /// Counts a candidate for a group, and returns whether that needs it. A group takes more than it can keep, because the query reorders them.
+    fn add(&mut self, id: &'a GroupId) -> bool {
+        (self.takes_new() || self.sizes.contains_key(id)) && {
+            let size = self.sizes.entry(id).or_default();
+            *size += 1;
+            *size <= self.grouping.group_size.saturating_mul(GROWTH)
+        }
+    }
+
+    /// Returns a filter that their points pass. Others may pass it too.
+    fn filter(&self) -> Filter {
+        let (path, known) = (&self.grouping.path, self.sizes.keys().copied());
+        match self.takes_new() {
+            true => outside_groups(path, known.filter(|id| !self.contains(id))),
+            false => in_groups(path, known.filter(|id| self.contains(id))),
+        }
+    }
+}
+
+/// What the prefetches of a query have found beyond their limits.
+pub(super) struct Survey<'a> {
+    query: Query<'a>,
+    /// Whether the prefetches search only among the open groups. Without an index, that may read the payloads of the whole collection, so it
+    /// is then done only if looking far ahead would read as many vectors.
+    is_filtered: bool,
+    /// The limit of the last look ahead.
+    limit: usize,
+    /// The points that were found by a look ahead or the first round, each with its collection.
+    seen: HashSet<(PointId, usize)>,
+    /// Those that have not been scored, best first.
+    candidates: Keyed,
 }
 
 impl<'a> Survey<'a> {
-    pub(super) fn new(
-        engine: &'a Engine,
-        route: &'a CollectionRoute,
-        root: &'a Level,
-        grouping: &'a Grouping,
-        options: ReadOptions,
-    ) -> Survey<'a> {
-        Survey { engine, route, root, grouping, options, limits: &LIMITS, points: Keyed::new() }
+    pub(super) fn new(query: Query<'a>, first_hits: &[ScoredHit]) -> Survey<'a> {
+        let is_filtered = is_indexed(query.route, &query.grouping.path) || reads_every_hit(query.root);
+        let seen = first_hits.iter().map(|hit| (hit.id.clone(), hit.origin)).collect();
+        Survey { query, is_filtered, limit: query.limit_min(), seen, candidates: Keyed::new() }
     }
 
-    /// Returns a condition for the points of the open groups that were not `found` yet, or `None` if there are none.
-    pub(super) async fn usable_points(
-        &mut self,
-        open: &OpenGroups<'_>,
-        found: &Keyed,
-    ) -> Result<Option<Condition>, Error> {
-        let found: HashSet<_> = found.iter().map(|(hit, _)| hit.point()).collect();
+    /// Returns the points that may fill the open groups. None of them is returned again.
+    pub(super) async fn choose(&mut self, open: &OpenGroups<'_>) -> Result<BTreeSet<PointId>, Error> {
+        if self.is_filtered {
+            self.limit = 0;
+        }
         loop {
-            let usable = self
-                .points
-                .iter()
-                .filter(|(hit, ids)| !found.contains(&hit.point()) && ids.iter().any(|id| open.contains(id)));
-            let ids: BTreeSet<_> = usable.map(|(hit, _)| hit.id.clone()).collect();
-            match self.limits.split_first() {
-                Some((&limit, rest)) if ids.len() < open.missing_count => {
-                    self.limits = rest;
-                    self.look_ahead(limit).await?;
-                }
-                _ => return Ok((!ids.is_empty()).then_some(Condition::HasId(ids))),
+            let (chosen, still_open) = choose_among(&self.candidates, open)?;
+            // Which of the new groups stay is known only after they have been scored.
+            if still_open.is_empty() || still_open.takes_new() != open.takes_new() || self.limit >= PREFETCH_LIMIT_MAX {
+                self.candidates.retain(|(hit, _)| !chosen.contains(&hit.id));
+                return Ok(chosen);
             }
+            let among = if self.is_filtered { still_open.filter() } else { Filter::default() };
+            self.limit = (self.limit * LOOK_FACTOR).clamp(self.query.limit_min(), PREFETCH_LIMIT_MAX);
+            self.look_ahead(among).await?;
         }
     }
 
-    async fn look_ahead(&mut self, limit: usize) -> Result<(), Error> {
-        let Survey { engine, route, options, .. } = *self;
+    async fn look_ahead(&mut self, among: Filter) -> Result<(), Error> {
+        let Query { engine, route, root, grouping, options } = self.query;
         let mut reads = Vec::new();
-        self.add_reads(self.root, &Filter::default(), limit, &mut reads)?;
+        self.add_reads(root, among, &mut reads)?;
         let lists = try_join_all(reads.into_iter().map(|read| engine.gather_one(route, read, options))).await?;
-        if lists.iter().all(|list| list.len() < limit) {
-            self.limits = &[];
+        if lists.iter().all(|list| list.len() < self.limit) {
+            self.limit = PREFETCH_LIMIT_MAX;
         }
-        let mut known: HashSet<_> = self.points.iter().map(|(hit, _)| hit.point()).collect();
-        let new: Vec<ScoredHit> = lists.iter().flatten().filter(|hit| known.insert(hit.point())).cloned().collect();
-        let keys = engine.keys_of(route, self.root, &new, self.grouping, options).await?;
-        self.points.extend(keys.hits);
+        let mut ranked: Vec<(usize, ScoredHit)> = lists.into_iter().flat_map(|list| (0..).zip(list)).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        let hits = ranked.into_iter().map(|(_, hit)| hit);
+        let new: Vec<ScoredHit> = hits.filter(|hit| self.seen.insert((hit.id.clone(), hit.origin))).collect();
+        self.candidates.extend(engine.keys_of(route, root, &new, grouping, options).await?.hits);
         Ok(())
     }
 
     /// Adds a read for each innermost prefetch of a level. It may find points that fail a threshold, because its scores are estimates.
-    fn add_reads(&self, level: &Level, among: &Filter, limit: usize, reads: &mut Vec<LevelRead>) -> Result<(), Error> {
+    fn add_reads(&self, level: &Level, mut among: Filter, reads: &mut Vec<LevelRead>) -> Result<(), Error> {
         if !level.prefetches.is_empty() {
-            let among = scorable(level, among)?;
-            return level.prefetches.iter().try_for_each(|prefetch| self.add_reads(prefetch, &among, limit, reads));
+            // Points that cannot be scored would take the places of others.
+            among
+                .must
+                .extend(is_of_vector(&level.core.ranking).then(|| Condition::HasVector(level.core.using.clone())));
+            return level.prefetches.iter().try_for_each(|prefetch| self.add_reads(prefetch, among.clone(), reads));
         }
-        let core = Arc::unwrap_or_clone(narrowed(level, among.clone())?.core);
-        let config = &self.route.collection.config;
+        let core = Arc::unwrap_or_clone(narrowed(level, among)?.core);
+        let config = &self.query.route.collection.config;
         let quantization = config.vectors.by_name.get(&core.using).and_then(|params| config.quantization_of(params));
         // A shard computes estimates only with the default settings, and not from single bits.
         let rescores = quantization.is_some_and(|codes| codes.bits() == 1).then_some(false);
         let options =
             SearchOptions { rescores, oversampling: None, exact: false, ignores_quantization: false, ..core.options };
         let (ranking, score_threshold) = match core.ranking {
-            Resolved::Mmr { query, .. } | Resolved::Nearest(query) => (Resolved::Nearest(query), None),
+            Resolved::Mmr { query: query @ Vector::Dense(_), .. } | Resolved::Nearest(query @ Vector::Dense(_)) => {
+                (Resolved::Nearest(query), None)
+            }
+            Resolved::Mmr { query, .. } => (Resolved::Nearest(query), core.score_threshold),
             other => (other, core.score_threshold),
         };
-        let wanted = limit.max(core.limit);
+        let wanted = self.limit.max(core.limit);
         reads.push(LevelRead::rough(Arc::new(Core { ranking, options, score_threshold, ..core }), wanted));
         Ok(())
+    }
+}
+
+/// Returns the first candidates of the open groups, as many as a prefetch finds at least, and after those only the ones that a group needs.
+/// It also returns the groups that would stay open even with all of them.
+fn choose_among<'a>(
+    candidates: &'a Keyed,
+    open: &OpenGroups<'a>,
+) -> Result<(BTreeSet<PointId>, OpenGroups<'a>), Error> {
+    let (mut chosen, mut still_open) = (BTreeSet::new(), open.clone());
+    for (hit, ids) in candidates {
+        quiver_meter::poll()?;
+        for id in ids.iter().filter(|id| open.contains(id)) {
+            if still_open.add(id) || chosen.len() < PREFETCH_LIMIT_MIN {
+                chosen.insert(hit.id.clone());
+            }
+        }
+    }
+    Ok((chosen, still_open))
+}
+
+/// Returns whether one of the innermost prefetches has no estimates, and so may read the vector of each hit.
+fn reads_every_hit(level: &Level) -> bool {
+    match &level.core.ranking {
+        _ if !level.prefetches.is_empty() => level.prefetches.iter().any(reads_every_hit),
+        Resolved::Nearest(query) | Resolved::Mmr { query, .. } => matches!(query, Vector::Multi(_)),
+        other => matches!(other, Resolved::Custom(_)),
     }
 }
