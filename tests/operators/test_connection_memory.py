@@ -20,6 +20,7 @@ from test_memory_budget import LIMIT_MIB, limited, peak_mib
 
 GRPC = {"content-type": "application/grpc"}
 FRAME = bytes(16_000)
+PING = b"\0\0\x08\x06" + bytes(13)
 
 
 @pytest.fixture
@@ -161,6 +162,18 @@ def test_unread_small_responses_on_many_connections(node, stack, connection_coun
     assert peak_mib(node) < LIMIT_MIB
 
 
+def is_closed(client):
+    client.setblocking(False)
+    try:
+        while client.recv(1 << 20):
+            pass
+    except BlockingIOError:
+        return False
+    except ConnectionError:
+        pass
+    return True
+
+
 @pytest.mark.parametrize(
     ("path", "window", "connection_count"),
     [
@@ -169,10 +182,11 @@ def test_unread_small_responses_on_many_connections(node, stack, connection_coun
         pytest.param("/healthz", 0, 300, id="many unread", marks=pytest.mark.long),
         pytest.param("/qdrant.Points/Count", 0, 600, id="many unread over gRPC", marks=pytest.mark.long),
         pytest.param("/healthz", 65_535, 2_000, id="many ended", marks=pytest.mark.long),
+        pytest.param("/qdrant.Points/Unknown", 65_535, 2_000, id="many unknown", marks=pytest.mark.long),
     ],
 )
 def test_tiny_responses_on_many_connections(node, stack, path, window, connection_count):
-    """Each connection makes 250 calls at once, and then stays idle. They all send the same bytes."""
+    """Each connection makes 250 calls at once, and then only pings. They all send the same bytes."""
     connection, is_grpc = h2.connection.H2Connection(), path != "/healthz"
     connection.initiate_connection()
     connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: window})
@@ -183,11 +197,16 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
         if is_grpc:
             connection.send_data(stream, b"\0" + len(message).to_bytes(4) + message, end_stream=True)
     calls = connection.data_to_send()
+    clients = []
     for number in range(connection_count):
         if number == 20:
-            # Connections are closed only after a second without use.
+            # Connections are closed only after a second without a call.
             time.sleep(1)
+        for earlier in clients[number % 10 :: 10]:
+            with contextlib.suppress(ConnectionError):
+                earlier.sendall(PING)
         client = stack.enter_context(socket.create_connection(("127.0.0.1", node.grpc_port if is_grpc else node.http_port), WAIT_S))
+        clients.append(client)
         client.sendall(calls)
         answered = set()
         with client.makefile("rb") as frames:
@@ -196,7 +215,6 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
                 frames.read(int.from_bytes(frame[:3]))
                 answered |= {int.from_bytes(frame[5:])} - {0}
     assert peak_mib(node) < LIMIT_MIB
-    transport = "gRPC" if is_grpc else "REST"
-    eventually(lambda: node.metric(f'open_connections{{transport="{transport}"}}') < connection_count)
+    assert any(is_closed(client) for client in clients)
     assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
     assert count(node, {}) == 1

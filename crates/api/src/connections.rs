@@ -7,7 +7,7 @@
 //! - **More connections may be open than there are places.** Calls may wait on half of these, further ones are refused. So
 //!   there is always a connection that can be closed for a new one: the oldest that has no place and does not wait for one.
 //! - **HTTP/2 connections hold memory between calls,** for responses that are not read and for streams that have ended. If the node lacks
-//!   memory, the idle ones that hold the most are closed.
+//!   memory, those that hold the most are closed.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -38,8 +38,12 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// An HTTP/2 connection keeps room for as many streams as it has ever carried at once. These are the room for one, and their limit.
 const KEPT_STREAM_BYTES: u64 = 1_536;
 const STREAMS_MAX: u64 = 256;
-/// Connections are closed for lack of memory only if they have been idle for this long. They are looked at four times as often at most.
-const SHED_IDLE_MIN: Duration = Duration::from_secs(1);
+/// What a connection holds for each unsent response besides its body, such as its task and its headers.
+pub(crate) const RESPONSE_BYTES: u64 = 8 << 10;
+/// A connection counts as active for this long after its last request has arrived.
+const ACTIVE_MS: u64 = 1_000;
+/// While the node lacks memory, the connections are looked at this often at most.
+const SHED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connections of one listener.
 pub struct ConnectionLimit {
@@ -82,7 +86,10 @@ impl ConnectionLimit {
         let permit = acquire(&self.open, || self.all.close_first(is_spare)).await;
         let connection = Arc::new(ConnectionState {
             unsent_bytes: AtomicU64::new(0),
+            unsent_count: AtomicU64::new(0),
             stream_count: AtomicU64::new(0),
+            stream_ms: AtomicU64::new(0),
+            is_shed: AtomicBool::new(false),
             // A listener on all addresses sees those of IPv4 as part of IPv6.
             client: client.to_canonical(),
             limit: Arc::clone(self),
@@ -99,20 +106,25 @@ impl ConnectionLimit {
         connection
     }
 
-    /// Closes the idle connections that hold the most memory, until all together hold at most `bytes_max`.
-    fn shed(&self, bytes_max: u64) {
-        let Some(mut shed_at) = self.shed_at.try_lock().filter(|at| at.elapsed() >= SHED_IDLE_MIN / 4) else { return };
+    /// Closes the connections that hold the most memory, until all together hold a sixteenth of the limit. Active ones come last, and only if
+    /// the process is about to be killed.
+    fn shed(&self, memory: &Memory) {
+        let Some(mut shed_at) = self.shed_at.try_lock().filter(|at| at.elapsed() >= SHED_INTERVAL) else { return };
         *shed_at = Instant::now();
-        let mut open: Vec<_> =
-            self.all.0.lock().iter().filter_map(Weak::upgrade).map(|one| (one.held_bytes(), one)).collect();
-        let mut held_bytes: u64 = open.iter().map(|(bytes, _)| bytes).sum();
-        open.retain(|(_, one)| one.is_idle_for(SHED_IDLE_MIN));
-        open.sort_by_key(|(bytes, _)| Reverse(*bytes));
-        for (bytes, connection) in open {
-            if held_bytes <= bytes_max || bytes == 0 {
+        let all: Vec<_> = self.all.0.lock().iter().filter_map(Weak::upgrade).collect();
+        let weighed = all.iter().map(|one| (one.is_active(), one.held_bytes(), one));
+        let mut open: Vec<_> = weighed.filter(|(_, bytes, _)| *bytes > 0).collect();
+        let mut held_bytes: u64 = open.iter().map(|(_, bytes, _)| bytes).sum();
+        let (mean_bytes, is_exhausted) =
+            (held_bytes / open.len().max(1) as u64, memory.used_bytes() >= memory.exhausted_bytes());
+        open.retain(|(is_active, bytes, _)| *bytes >= mean_bytes / 2 && (is_exhausted || !is_active));
+        open.sort_by_key(|(is_active, bytes, _)| (*is_active, Reverse(*bytes)));
+        for (_, bytes, connection) in open {
+            if held_bytes <= memory.limit_bytes() / 16 {
                 return;
             }
-            connection.close();
+            connection.is_shed.store(true, Ordering::Release);
+            connection.reader.wake();
             held_bytes -= bytes;
         }
     }
@@ -162,7 +174,9 @@ impl Queue {
             let Some(connection) = next.upgrade() else { continue };
             queue.push_back(next);
             if may_close(&connection) {
-                return connection.close();
+                connection.must_close.store(true, Ordering::Release);
+                connection.reader.wake();
+                return;
             }
         }
     }
@@ -180,10 +194,14 @@ pub struct ConnectionState {
     opened: Instant,
     /// The time of the last write, in milliseconds after `opened`.
     written_ms: AtomicU64,
-    /// The memory of its responses that have not been sent yet.
+    /// The memory of the bodies of its responses that have not been sent yet, and their number.
     pub(crate) unsent_bytes: AtomicU64,
-    /// The number of HTTP/2 streams that it has carried.
+    pub(crate) unsent_count: AtomicU64,
+    /// The number of HTTP/2 streams that it has carried, and when the last one began.
     stream_count: AtomicU64,
+    stream_ms: AtomicU64,
+    /// Whether it must close for lack of memory, even with calls in flight.
+    is_shed: AtomicBool,
     has_unread_body: AtomicBool,
     must_close: AtomicBool,
     reader: AtomicWaker,
@@ -202,26 +220,31 @@ impl ConnectionState {
         CallUnderWay(Arc::clone(self))
     }
 
-    /// Counts a request that has arrived over HTTP/2. If the node lacks memory, other connections may have to close.
-    pub(crate) fn begin_stream(&self, memory: &Memory) {
+    /// Counts a request that has arrived over HTTP/2. If the node lacks memory, connections may have to close.
+    pub(crate) fn begin_stream(&self, now: Instant, memory: &Memory) {
         self.stream_count.fetch_add(1, Ordering::Relaxed);
+        self.stream_ms.store(self.milliseconds_at(now), Ordering::Relaxed);
         if memory.budget().is_congested() || memory.is_short() {
-            self.limit.shed(memory.limit_bytes() / 16);
+            self.limit.shed(memory);
         }
     }
 
-    /// Returns how much memory it may hold for HTTP/2 streams. It is not known how many of them were open at once.
+    /// Returns how much memory it may hold for HTTP/2 streams. It is not known how many of them were open at once. It holds none once it is shed.
     fn held_bytes(&self) -> u64 {
+        let unsent =
+            self.unsent_bytes.load(Ordering::Relaxed) + self.unsent_count.load(Ordering::Relaxed) * RESPONSE_BYTES;
         match self.stream_count.load(Ordering::Relaxed) {
-            0 => 0,
-            count => count.min(STREAMS_MAX) * KEPT_STREAM_BYTES + self.unsent_bytes.load(Ordering::Relaxed),
+            count @ 1.. if !self.is_shed.load(Ordering::Acquire) => count.min(STREAMS_MAX) * KEPT_STREAM_BYTES + unsent,
+            _ => 0,
         }
     }
 
-    /// Closes it, unless a call begins first.
-    fn close(&self) {
-        self.must_close.store(true, Ordering::Release);
-        self.reader.wake();
+    fn is_active(&self) -> bool {
+        self.has_calls() || self.milliseconds_at(Instant::now()) < self.stream_ms.load(Ordering::Relaxed) + ACTIVE_MS
+    }
+
+    fn milliseconds_at(&self, time: Instant) -> u64 {
+        u64::try_from(time.duration_since(self.opened).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Returns whether a call is in flight.
@@ -240,15 +263,14 @@ impl ConnectionState {
 
     /// Records that something is being written.
     pub fn record_write(&self) {
-        let after = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.written_ms.store(after, Ordering::Release);
+        self.written_ms.store(self.milliseconds_at(Instant::now()), Ordering::Release);
     }
 
     /// Whether the connection must be closed for another. Called when a read or a write is pending; if not, its task is woken
     /// later.
     pub fn poll_must_close(&self, context: &Context<'_>) -> bool {
         self.reader.register(context.waker());
-        self.must_close.load(Ordering::Acquire) && !self.has_calls()
+        self.is_shed.load(Ordering::Acquire) || (self.must_close.load(Ordering::Acquire) && !self.has_calls())
     }
 
     /// Whether no call is in flight and nothing has been written for this long.

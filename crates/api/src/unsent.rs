@@ -13,13 +13,10 @@ use quiver_meter::{Account, Budget, InTransit};
 use quiver_runtime::task;
 use tokio::time::{Instant, sleep};
 
-use crate::connections::ConnectionState;
+use crate::connections::{ConnectionState, RESPONSE_BYTES};
 
 /// The connection gets copies of at most this size, so that it holds little of a response that is dropped.
 const PIECE_BYTES: usize = 128 << 10;
-
-/// What a connection holds for each response besides its body, such as its task and its headers.
-const RESPONSE_BYTES: u64 = 8 << 10;
 
 /// A connection that has more unsent data than this counts as one that does not read.
 const BEHIND_BYTES: u64 = 256 << 10;
@@ -31,13 +28,13 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the body with its memory charged for as long as the process holds it. It is dropped at once if unread responses take too much
 /// memory, and its own connection is one of those that do not read. `encoder_bytes` is the memory of what will compress it.
-/// The `budget` is the node's, even if the account is not, so that unread responses cannot crowd out health checks.
 pub(crate) fn charged(
     body: Body,
     encoder_bytes: u64,
-    (account, budget): (Account, &Arc<Budget>),
+    account: Account,
     connection: Option<Arc<ConnectionState>>,
 ) -> Body {
+    let budget = Arc::clone(account.budget());
     let is_congested = budget.is_congested();
     if is_congested && connection.as_ref().is_some_and(|one| one.unsent_bytes.load(Relaxed) > BEHIND_BYTES) {
         return Body::from_stream(futures::stream::iter([Err::<Bytes, _>(NOT_READ)]));
@@ -46,11 +43,17 @@ pub(crate) fn charged(
         true => (account.bytes(), body),
         false => (account.bytes().min(PIECE_BYTES as u64), Body::new(Unsent::new(body, account))),
     };
-    let bytes = bytes + RESPONSE_BYTES;
-    connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_add(bytes, Relaxed));
+    if let Some(connection) = &connection {
+        connection.unsent_bytes.fetch_add(bytes, Relaxed);
+        connection.unsent_count.fetch_add(1, Relaxed);
+    }
     Body::new(Counted {
         body,
-        count: Arc::new(Count { bytes, _transit: budget.in_transit(bytes + encoder_bytes), connection }),
+        count: Arc::new(Count {
+            bytes,
+            _transit: budget.in_transit(bytes + encoder_bytes + RESPONSE_BYTES),
+            connection,
+        }),
     })
 }
 
@@ -63,7 +66,10 @@ struct Count {
 
 impl Drop for Count {
     fn drop(&mut self) {
-        self.connection.iter().for_each(|one| _ = one.unsent_bytes.fetch_sub(self.bytes, Relaxed));
+        if let Some(connection) = &self.connection {
+            connection.unsent_bytes.fetch_sub(self.bytes, Relaxed);
+            connection.unsent_count.fetch_sub(1, Relaxed);
+        }
     }
 }
 

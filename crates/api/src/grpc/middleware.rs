@@ -35,6 +35,9 @@ use crate::unsent;
 /// Calls that need no key have a budget of their own. So health checks and other calls cannot take memory from each other.
 const KEYLESS_BYTES: u64 = 16 << 20;
 
+/// An error shows this much of the name of an unknown method. Errors are not counted as unsent responses, so they must be short.
+const SHOWN_NAME_BYTES_MAX: usize = 200;
+
 /// The tower service that wraps all gRPC services. Shared by all connections.
 #[derive(Clone)]
 pub(super) struct Middleware {
@@ -70,13 +73,14 @@ impl Middleware {
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         let started = Instant::now();
         let state = Arc::clone(&self.state);
+        let (memory, connection) =
+            (state.service.memory(), request.extensions().get::<Arc<ConnectionState>>().cloned());
+        connection.iter().for_each(|connection| connection.begin_stream(started, memory));
         let Some((&method, &need)) = state.methods.get_key_value(request.uri().path()) else {
             // Not counted: callers must not be able to create metric labels.
-            return refusal(ApiError::unimplemented(request.uri().path().trim_start_matches('/')));
+            let name = request.uri().path().trim_start_matches('/');
+            return refusal(ApiError::unimplemented(&name[..name.floor_char_boundary(SHOWN_NAME_BYTES_MAX)]));
         };
-        let connection = request.extensions().get::<Arc<ConnectionState>>().cloned();
-        let memory = state.service.memory();
-        connection.iter().for_each(|connection| connection.begin_stream(memory));
         let _call = connection.as_ref().filter(|_| need != Need::Nothing).map(ConnectionState::begin_call);
         let origin = state.responses.origin(&request);
         let explains = plan::is_wanted(request.headers());
@@ -105,9 +109,9 @@ impl Middleware {
         if code != Code::Ok {
             return response;
         }
-        response.map(|body| {
-            Body::new(unsent::charged(axum::body::Body::new(body), 0, (account, memory.budget()), connection))
-        })
+        // Responses that are not read, or that never end, must not crowd out health checks.
+        let account = if need == Need::Nothing { memory.budget().open() } else { account };
+        response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), 0, account, connection)))
     }
 
     async fn respond(mut self, method: &'static str, need: Need, request: Request<Body>) -> Response<Body> {

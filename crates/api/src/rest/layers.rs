@@ -221,7 +221,7 @@ async fn observe(
     if let Some(connection) = &connection
         && request.version() == Version::HTTP_2
     {
-        connection.begin_stream(&memory);
+        connection.begin_stream(started, &memory);
     }
     let account = budget.open();
     let (mut response, seen) = account.run_future(pin!(with_trace_or(started, next.run(request), given_up))).await;
@@ -243,7 +243,7 @@ async fn observe(
     }
     // Files are streamed, and have no size here.
     account.settle(size.lower() as usize);
-    response.map(|body| unsent::charged(body, encoder_bytes, (account, budget), connection))
+    response.map(|body| unsent::charged(body, encoder_bytes, account, connection))
 }
 
 /// The label of a method. Callers can send any text, so unknown ones share a label.
