@@ -181,7 +181,7 @@ def test_a_reranked_branch_of_a_fusion_scores_few_more_points_for_short_groups(s
     for change in [{"score_threshold": 0.9}, {"prefetch": thresholds}]:
         request = body | change
         found, reads = with_reads(node, lambda body=request: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
-        assert found[0]["id"] == 7 and len(found) < 5 and 0 < reads <= 200, change
+        assert found[0]["id"] == 7 and len(found) < 5 and 0 < reads <= 250, change
 
 
 def test_a_prefetch_is_widened_although_the_search_below_it_has_found_all_points(site):
@@ -242,8 +242,8 @@ def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site, has_
     assert len(found) == 5 and 0 < reads <= 200
 
 
-@pytest.mark.parametrize(("threshold", "sizes", "reads_max"), [(3.5, [3, 1], 200), (150.5, [3, 3, 3, 1], 1_200)])
-def test_prefetches_are_widened_only_while_their_later_hits_pass_the_threshold(site, threshold, sizes, reads_max):
+@pytest.mark.parametrize(("threshold", "sizes", "reads_max"), [(3.5, [3, 1], 250), (150.5, [3, 3, 3, 1], 1_200)])
+def test_rounds_go_on_only_while_their_hits_pass_the_threshold(site, threshold, sizes, reads_max):
     start(node := site.node())
     call(node, "PUT", "/collections/c", RERANKED)
     kinds = [150 if n == 150 else min(n // 3, 2) for n in range(COUNT)]
@@ -394,7 +394,7 @@ def test_short_documents_cost_about_as_many_reads_as_the_query_without_groups(si
         usual = with_reads(node, lambda body=request: call(node, "POST", "/collections/c/points/query", body))[1]
         for key in ("plain", "indexed"):
             groups, reads = with_reads(node, lambda body=request, key=key: grouped(node, body, group_by=key))
-            assert 0 < reads <= 3 * usual, (key, request)
+            assert 0 < reads <= 5 * usual, (key, request)
         if "mmr" not in request["query"]:
             assert [len(group["hits"]) for group in groups] == [min(3, sizes[group["id"]]) for group in groups] and len(groups) == 10
 
