@@ -181,7 +181,7 @@ def test_a_reranked_branch_of_a_fusion_scores_few_more_points_for_short_groups(s
     for change in [{"score_threshold": 0.9}, {"prefetch": thresholds}]:
         request = body | change
         found, reads = with_reads(node, lambda body=request: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
-        assert found[0]["id"] == 7 and len(found) < 5 and 0 < reads <= 250, change
+        assert found[0]["id"] == 7 and len(found) < 5 and 0 < reads <= 350, change
 
 
 def test_a_prefetch_is_widened_although_the_search_below_it_has_found_all_points(site):
@@ -242,7 +242,7 @@ def test_groups_without_an_index_are_filled_from_the_prefetches_alone(site, has_
     assert len(found) == 5 and 0 < reads <= 200
 
 
-@pytest.mark.parametrize(("threshold", "sizes", "reads_max"), [(3.5, [3, 1], 250), (150.5, [3, 3, 3, 1], 1_200)])
+@pytest.mark.parametrize(("threshold", "sizes", "reads_max"), [(3.5, [3, 1], 350), (150.5, [3, 3, 3, 1], 1_200)])
 def test_rounds_go_on_only_while_their_hits_pass_the_threshold(site, threshold, sizes, reads_max):
     start(node := site.node())
     call(node, "PUT", "/collections/c", RERANKED)
@@ -370,7 +370,8 @@ def test_later_rounds_follow_the_earlier_ones_in_a_fusion_and_obey_its_threshold
 def test_a_threshold_that_all_points_pass_removes_no_group(site):
     """The first points of the last group lack the vector that scores them."""
     config = {"vectors": dict.fromkeys("ab", {"size": 1, "distance": "Euclid"}), "hnsw_config": {"m": 0}}
-    node = create_documents(site, config, lambda n: {"a": [n]} | ({} if 5_000 <= n < 5_200 else {"b": [n]}), lambda n: 4 if n >= 5_000 else n % 4, 6_000)
+    rows = [{"a": [n]} | ({} if 5_000 <= n < 5_200 else {"b": [n]}) for n in range(6_000)]
+    node = create_documents(site, config, rows.__getitem__, lambda n: 4 if n >= 5_000 else n % 4, len(rows))
     request = {"prefetch": {"query": [0], "using": "a"}, "query": [0], "using": "b", "limit": 5, "score_threshold": 1e9}
     for key in ("indexed", "plain"):
         assert ids_of(grouped(node, request, group_by=key))[4] == [5_200, 5_201, 5_202]
@@ -394,13 +395,46 @@ def test_short_documents_cost_about_as_many_reads_as_the_query_without_groups(si
         usual = with_reads(node, lambda body=request: call(node, "POST", "/collections/c/points/query", body))[1]
         for key in ("plain", "indexed"):
             groups, reads = with_reads(node, lambda body=request, key=key: grouped(node, body, group_by=key))
-            assert 0 < reads <= 5 * usual, (key, request)
+            assert 0 < reads <= 7 * usual, (key, request)
         if "mmr" not in request["query"]:
             assert [len(group["hits"]) for group in groups] == [min(3, sizes[group["id"]]) for group in groups] and len(groups) == 10
 
 
+def test_groups_are_filled_although_their_scores_fall_or_few_points_can_be_ordered(site):
+    """A formula of distances falls for each further prefetch that finds a point. Only ten points get a `rank`."""
+    config = {"vectors": {name: {"size": ROWS.shape[1], "distance": "Euclid"} for name in "ab"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: {"a": ROWS[n].tolist(), "b": ROWS[-n].tolist()}, lambda n: n // 5, 2_000)
+    prefetch = [{"query": query, "using": name} for query, name in zip(vectors(2, 2).tolist(), "ab", strict=True)]
+    request = {"prefetch": prefetch, "query": {"formula": {"neg": {"sum": ["$score[0]", "$score[1]"]}}}}
+    for key in ("indexed", "plain"):
+        assert [len(group["hits"]) for group in grouped(node, request, group_by=key)] == [3] * 10
+
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "rank", "field_schema": "integer"})
+    call(node, "POST", "/collections/c/points/payload?wait=true", {"payload": {"rank": 1}, "points": list(range(4, 2_000, 200))})
+    assert len(grouped(node, {"prefetch": prefetch[0], "query": {"order_by": "rank"}}, group_by="indexed")) == 10
+
+
+def test_points_that_fail_the_threshold_of_one_prefetch_do_not_hide_those_of_another(site):
+    config = {"vectors": {name: {"size": 1, "distance": "Euclid"} for name in "ab"}, "hnsw_config": {"m": 0}}
+    members = {0, 200, 201, 202, 2_500, 2_501}
+    rows = [{"a": [n]} | ({} if 200 <= n <= 202 else {"b": [n]}) for n in range(3_000)]
+    node = create_documents(site, config, rows.__getitem__, lambda n: n * (n not in members), len(rows))
+    prefetch = [{"query": [0], "using": "a", "score_threshold": 150}, {"query": [0], "using": "b"}]
+    request = {"prefetch": prefetch, "query": {"fusion": "rrf"}, "limit": 1}
+    assert ids_of(grouped(node, request, group_by="plain")) == [[0, 2_500, 2_501]]
+
+
+def test_a_prefetch_of_multivectors_reads_about_its_limit_for_each_long_document(site):
+    padding = [0] * (MULTI["size"] - 1)
+    node = create_documents(site, RERANKED, lambda n: {"large": [[n, *padding]]}, lambda n: n // 600, 6_000)
+    request = {"prefetch": {"query": [[0, *padding]], "using": "large"}, "query": {"fusion": "rrf"}, "group_by": "indexed", "limit": 5}
+    groups, reads = with_reads(node, lambda: grouped(node, request))
+    assert ids_of(groups) == [[n, n + 1, n + 2] for n in range(0, 3_000, 600)] and 0 < reads <= 2_000
+
+
 def test_a_grouped_sample_does_not_read_all_points(site):
-    node = create_documents(site, {"vectors": {"size": 1, "distance": "Dot"}, "hnsw_config": {"m": 0}}, lambda n: [n], lambda n: n // 2, 2_000)
+    config = {"vectors": {"size": 1, "distance": "Dot"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: [n], lambda n: n // 2, 2_000)
     body = {"query": {"sample": "random"}, "group_by": "indexed"}
     response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S)
     assert [len(group["hits"]) for group in response.json()["result"]["groups"]] == [2] * 10

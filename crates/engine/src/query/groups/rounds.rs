@@ -24,6 +24,8 @@ pub(super) const PREFETCH_LIMIT_MIN: usize = 100;
 /// A prefetch is not asked for more hits than this, unless its own limit is higher.
 pub(super) const PREFETCH_LIMIT_MAX: usize = 10_000;
 const LATER_ROUNDS_MAX: usize = 10;
+/// If this many rounds in a row add nothing, the remaining points probably fail a threshold.
+const IDLE_ROUNDS_MAX: usize = 2;
 /// Hits that grouping asks of MMR, which compares each candidate with all picked ones.
 const MMR_HITS_MAX: usize = 1_000;
 
@@ -59,37 +61,33 @@ impl<'a> Query<'a> {
         };
         let mut tree = Branch::new(root);
         let hits = self.run(&mut tree, limit, &Round { limit_min: self.limit_min(), among: None }).await?;
-        let mut found = engine.keys_of(route, root, &hits, grouping, options).await?.hits;
-        let mut groups = grouping.groups(&found)?;
+        let mut groups = grouping.groups(&engine.keys_of(route, root, &hits, grouping, options).await?.hits)?;
         if root.prefetches.is_empty() || tree.is_exhausted {
             return Ok(groups);
         }
-        let mut survey = Survey::new(self, &hits);
+        let (mut survey, mut idle_count) = (Survey::new(self, &hits), 0);
         for _ in 0..LATER_ROUNDS_MAX {
             let open = OpenGroups::new(&groups, grouping);
-            if open.is_empty() {
+            if open.is_empty() || idle_count == IDLE_ROUNDS_MAX {
                 break;
             }
             let mut ids = survey.choose(&open).await?;
             if ids.is_empty() {
                 break;
             }
-            // Every prefetch finds all of these, which raises their scores in a formula. So the earlier hits get that chance too.
+            // Every prefetch finds all of these, which changes their scores in a formula. So the earlier hits are scored again.
             ids.extend(groups.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone()));
             let limit_min = self.limit_min().max(ids.len());
             let round =
                 Round { limit_min, among: Some(Filter { must: vec![Condition::HasId(ids)], ..Filter::default() }) };
-            let hits = update_scores(&mut found, self.run(&mut tree, limit, &round).await?);
+            let (mut found, hits) = rescored(&groups, self.run(&mut tree, limit, &round).await?)?;
             let mut new = engine.keys_of(route, root, &hits, grouping, options).await?.hits;
             // A point must not bring a closed group that it is in too, because the other points of that were not scored.
             new.iter_mut().for_each(|(_, ids)| ids.retain(|id| open.contains(id)));
             found.extend(new);
             found.sort_by(|(a, _), (b, _)| order(&root.core, a, b));
             let more = grouping.groups(&found)?;
-            if size(&more) <= size(&groups) {
-                break;
-            }
-            groups = more;
+            (groups, idle_count) = if size(&more) > size(&groups) { (more, 0) } else { (groups, idle_count + 1) };
         }
         Ok(groups)
     }
@@ -140,15 +138,20 @@ fn size(groups: &[HitsOfGroup]) -> (usize, usize) {
     (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum())
 }
 
-/// Gives the points that were `found` before their scores among `hits`, and returns the other hits.
-fn update_scores(found: &mut Keyed, hits: Vec<ScoredHit>) -> Vec<ScoredHit> {
-    let known: HashSet<_> = found.iter().map(|(hit, _)| hit.point()).collect();
+/// Returns the hits of the groups with their scores among `hits`, and the other ones of those.
+fn rescored(groups: &[HitsOfGroup], hits: Vec<ScoredHit>) -> Result<(Keyed, Vec<ScoredHit>), Error> {
+    let known: HashSet<_> = groups.iter().flat_map(|(_, hits)| hits).map(ScoredHit::point).collect();
     let (again, new): (Vec<_>, Vec<_>) = hits.into_iter().partition(|hit| known.contains(&hit.point()));
     let scores: HashMap<_, _> = again.iter().map(|hit| ((hit.place, &hit.id), hit.score)).collect();
-    for (hit, _) in found {
-        hit.score = scores.get(&(hit.place, &hit.id)).copied().unwrap_or(hit.score);
+    let mut kept = Keyed::new();
+    for (id, hits) in groups {
+        for hit in hits {
+            quiver_meter::poll()?;
+            let score = scores.get(&(hit.place, &hit.id)).copied().unwrap_or(hit.score);
+            kept.push((ScoredHit { score, ..hit.clone() }, vec![id.clone()]));
+        }
     }
-    new
+    Ok((kept, new))
 }
 
 /// Compares two hits of a query. The better one is less.

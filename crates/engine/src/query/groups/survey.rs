@@ -17,7 +17,7 @@ use crate::merge::ScoredHit;
 use crate::query::reads::LevelRead;
 use crate::query::resolve::{Core, Level, Resolved, is_of_vector};
 
-/// Each look ahead goes this many times as far as the last one.
+/// A look ahead usually goes this many times as far as the last one.
 const LOOK_FACTOR: usize = 10;
 
 /// The groups that can take more hits, which are the short ones and those that have yet to be found.
@@ -45,6 +45,11 @@ impl<'a> OpenGroups<'a> {
         self.sizes.get(id).map_or(self.takes_new(), |size| *size < self.grouping.group_size)
     }
 
+    /// Returns a number that grows whenever [`OpenGroups::filter`] gets narrower.
+    fn progress(&self) -> usize {
+        self.sizes.values().filter(|size| **size >= self.grouping.group_size).count()
+    }
+
     /// Counts a candidate for a group, and returns whether that needs it. A group takes more than it can keep, because the query reorders them.
     fn add(&mut self, id: &'a GroupId) -> bool {
         (self.takes_new() || self.sizes.contains_key(id)) && {
@@ -70,8 +75,9 @@ pub(super) struct Survey<'a> {
     /// Whether the prefetches search only among the open groups. Without an index, that may read the payloads of the whole collection, so it
     /// is then done only if looking far ahead would read as many vectors.
     is_filtered: bool,
-    /// The limit of the last look ahead.
+    /// The limit of the last look ahead, and what is left of the hits that all of them may ask for.
     limit: usize,
+    hits_left: usize,
     /// The points that were found by a look ahead or the first round, each with its collection.
     seen: HashSet<(PointId, usize)>,
     /// Those that have not been scored, best first.
@@ -82,23 +88,35 @@ impl<'a> Survey<'a> {
     pub(super) fn new(query: Query<'a>, first_hits: &[ScoredHit]) -> Survey<'a> {
         let is_filtered = is_indexed(query.route, &query.grouping.path) || reads_every_hit(query.root);
         let seen = first_hits.iter().map(|hit| (hit.id.clone(), hit.origin)).collect();
-        Survey { query, is_filtered, limit: query.limit_min(), seen, candidates: Keyed::new() }
+        Survey {
+            query,
+            is_filtered,
+            limit: query.limit_min(),
+            hits_left: PREFETCH_LIMIT_MAX,
+            seen,
+            candidates: Keyed::new(),
+        }
     }
 
     /// Returns the points that may fill the open groups. None of them is returned again.
     pub(super) async fn choose(&mut self, open: &OpenGroups<'_>) -> Result<BTreeSet<PointId>, Error> {
         if self.is_filtered {
-            self.limit = 0;
+            (self.limit, self.hits_left) = (0, PREFETCH_LIMIT_MAX);
         }
+        let mut progress = 0;
         loop {
             let (chosen, still_open) = choose_among(&self.candidates, open)?;
             // Which of the new groups stay is known only after they have been scored.
-            if still_open.is_empty() || still_open.takes_new() != open.takes_new() || self.limit >= PREFETCH_LIMIT_MAX {
+            if still_open.is_empty() || still_open.takes_new() != open.takes_new() || self.hits_left == 0 {
                 self.candidates.retain(|(hit, _)| !chosen.contains(&hit.id));
                 return Ok(chosen);
             }
             let among = if self.is_filtered { still_open.filter() } else { Filter::default() };
-            self.limit = (self.limit * LOOK_FACTOR).clamp(self.query.limit_min(), PREFETCH_LIMIT_MAX);
+            // A narrower filter finds other points, which is cheaper than more hits if each takes a read.
+            let is_narrower = std::mem::replace(&mut progress, still_open.progress()) < progress;
+            let factor = if is_narrower && reads_every_hit(self.query.root) { 1 } else { LOOK_FACTOR };
+            self.limit = (self.limit * factor).clamp(self.query.limit_min(), PREFETCH_LIMIT_MAX);
+            self.hits_left = self.hits_left.saturating_sub(self.limit);
             self.look_ahead(among).await?;
         }
     }
@@ -109,7 +127,7 @@ impl<'a> Survey<'a> {
         self.add_reads(root, among, &mut reads)?;
         let lists = try_join_all(reads.into_iter().map(|read| engine.gather_one(route, read, options))).await?;
         if lists.iter().all(|list| list.len() < self.limit) {
-            self.limit = PREFETCH_LIMIT_MAX;
+            self.hits_left = 0;
         }
         let mut ranked: Vec<(usize, ScoredHit)> = lists.into_iter().flat_map(|list| (0..).zip(list)).collect();
         ranked.sort_by_key(|(rank, _)| *rank);
@@ -123,9 +141,11 @@ impl<'a> Survey<'a> {
     fn add_reads(&self, level: &Level, mut among: Filter, reads: &mut Vec<LevelRead>) -> Result<(), Error> {
         if !level.prefetches.is_empty() {
             // Points that cannot be scored would take the places of others.
-            among
-                .must
-                .extend(is_of_vector(&level.core.ranking).then(|| Condition::HasVector(level.core.using.clone())));
+            match &level.core.ranking {
+                Resolved::OrderBy(order) => among.must_not.push(Condition::IsEmpty(order.key.clone())),
+                ranking if is_of_vector(ranking) => among.must.push(Condition::HasVector(level.core.using.clone())),
+                _ => {}
+            }
             return level.prefetches.iter().try_for_each(|prefetch| self.add_reads(prefetch, among.clone(), reads));
         }
         let core = Arc::unwrap_or_clone(narrowed(level, among)?.core);
