@@ -218,3 +218,30 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
     assert any(is_closed(client) for client in clients)
     assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
     assert count(node, {}) == 1
+
+
+def test_a_connection_that_leaves_responses_unread_is_closed_although_it_makes_further_calls(node, stack):
+    def unread_client():
+        client = Http2Client(stack, node.http_port)
+        client.connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
+        for _ in range(200):
+            client.send("/healthz", {":method": "GET"}, [b""])
+        client.wait_for_responses(200)
+        return client
+
+    clients = []
+    with pytest.raises(ConnectionError):
+        for number in range(80):
+            clients += [unread_client()] if number < 40 else []
+            time.sleep(0.1 * (number >= 40))
+            for client in clients:
+                client.send("/healthz", {":method": "HEAD"}, [b""])
+
+
+@pytest.mark.parametrize("node", [{"SERVICE__ENABLE_CORS": "true"}], indirect=True)
+def test_a_preflight_does_not_repeat_a_long_list_of_headers(node):
+    for names, allowed in [("api-key", "api-key"), ("x" * 15_000, None)]:
+        headers = {"Origin": "http://localhost", "Access-Control-Request-Method": "POST", "Access-Control-Request-Headers": names}
+        with contextlib.closing(node.connect()) as connection:
+            connection.request("OPTIONS", POINTS, headers=headers)
+            assert connection.getresponse().getheader("Access-Control-Allow-Headers") == allowed

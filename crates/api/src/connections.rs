@@ -40,8 +40,9 @@ const KEPT_STREAM_BYTES: u64 = 1_536;
 const STREAMS_MAX: u64 = 256;
 /// What a connection holds for each unsent response besides its body, such as its task and its headers.
 pub(crate) const RESPONSE_BYTES: u64 = 8 << 10;
-/// A connection counts as active for this long after its last request has arrived.
+/// A connection counts as active for this long after a request has arrived, unless it had [`UNREAD_COUNT`] unsent responses then.
 const ACTIVE_MS: u64 = 1_000;
+const UNREAD_COUNT: u64 = 32;
 /// While the node lacks memory, the connections are looked at this often at most.
 const SHED_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -88,7 +89,7 @@ impl ConnectionLimit {
             unsent_bytes: AtomicU64::new(0),
             unsent_count: AtomicU64::new(0),
             stream_count: AtomicU64::new(0),
-            stream_ms: AtomicU64::new(0),
+            active_ms: AtomicU64::new(0),
             is_shed: AtomicBool::new(false),
             // A listener on all addresses sees those of IPv4 as part of IPv6.
             client: client.to_canonical(),
@@ -123,6 +124,7 @@ impl ConnectionLimit {
             if held_bytes <= memory.limit_bytes() / 16 {
                 return;
             }
+            tracing::debug!(client = %connection.client, bytes, "closing a connection for lack of memory");
             connection.is_shed.store(true, Ordering::Release);
             connection.reader.wake();
             held_bytes -= bytes;
@@ -197,9 +199,9 @@ pub struct ConnectionState {
     /// The memory of the bodies of its responses that have not been sent yet, and their number.
     pub(crate) unsent_bytes: AtomicU64,
     pub(crate) unsent_count: AtomicU64,
-    /// The number of HTTP/2 streams that it has carried, and when the last one began.
+    /// The number of HTTP/2 streams that it has carried, and when one last counted as activity.
     stream_count: AtomicU64,
-    stream_ms: AtomicU64,
+    active_ms: AtomicU64,
     /// Whether it must close for lack of memory, even with calls in flight.
     is_shed: AtomicBool,
     has_unread_body: AtomicBool,
@@ -223,7 +225,9 @@ impl ConnectionState {
     /// Counts a request that has arrived over HTTP/2. If the node lacks memory, connections may have to close.
     pub(crate) fn begin_stream(&self, now: Instant, memory: &Memory) {
         self.stream_count.fetch_add(1, Ordering::Relaxed);
-        self.stream_ms.store(self.milliseconds_at(now), Ordering::Relaxed);
+        if self.unsent_count.load(Ordering::Relaxed) < UNREAD_COUNT {
+            self.active_ms.store(self.milliseconds_at(now), Ordering::Relaxed);
+        }
         if memory.budget().is_congested() || memory.is_short() {
             self.limit.shed(memory);
         }
@@ -239,8 +243,11 @@ impl ConnectionState {
         }
     }
 
+    /// A few unsent responses are probably being downloaded.
     fn is_active(&self) -> bool {
-        self.has_calls() || self.milliseconds_at(Instant::now()) < self.stream_ms.load(Ordering::Relaxed) + ACTIVE_MS
+        self.has_calls()
+            || (1..UNREAD_COUNT).contains(&self.unsent_count.load(Ordering::Relaxed))
+            || self.milliseconds_at(Instant::now()) < self.active_ms.load(Ordering::Relaxed) + ACTIVE_MS
     }
 
     fn milliseconds_at(&self, time: Instant) -> u64 {

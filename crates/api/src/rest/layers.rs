@@ -16,6 +16,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, SizeHint};
 use quiver_core::memory::Memory;
+use quiver_meter::Budget;
 use quiver_service::{CallTrace, Need, Service, with_trace_or};
 use tower::Layer;
 use tower::util::MapRequestLayer;
@@ -48,6 +49,9 @@ const SEARCH_RESULT_BYTES: u64 = 64 << 10;
 
 /// The memory of a gzip encoder, which it keeps until the client has read the response. The other encoders start with less.
 const ENCODER_BYTES: u64 = 352 << 10;
+
+/// The response to a CORS preflight repeats a list of header names up to this long. It is not charged while it waits to be sent.
+const MIRRORED_BYTES_MAX: usize = 1_024;
 
 /// Marks a response that is not to be compressed.
 #[derive(Clone)]
@@ -100,7 +104,7 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
         .with_state(rest)
         // Each call of `layer` adds a box that is cloned for every request. In a tuple, the first layer is the outermost.
         .layer((
-            middleware::from_fn_with_state((settings, memory), observe),
+            middleware::from_fn_with_state((settings, Arc::clone(memory.budget())), observe),
             CatchPanicLayer::custom(panic_response),
             middleware::from_fn_with_state(gate, check_caller),
         ))
@@ -115,7 +119,26 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
     }
     // Around the router, because it must match the rewritten path.
     let paths = Arc::new(paths);
-    Router::new().fallback_service(MapRequestLayer::new(move |request: Request| paths.rewrite(request)).layer(routes))
+    let outermost = move |request: Request| paths.rewrite(arrived(request, &memory));
+    Router::new().fallback_service(MapRequestLayer::new(outermost).layer(routes))
+}
+
+/// Does what every request needs, even one that the CORS layer answers by itself.
+fn arrived(mut request: Request, memory: &Memory) -> Request {
+    if request.version() == Version::HTTP_2
+        && let Some(connection) = request.extensions().get::<Arc<ConnectionState>>()
+    {
+        connection.begin_stream(Instant::now(), memory);
+    }
+    if request.method() == Method::OPTIONS
+        && request
+            .headers()
+            .get(header::ACCESS_CONTROL_REQUEST_HEADERS)
+            .is_some_and(|names| names.len() > MIRRORED_BYTES_MAX)
+    {
+        request.headers_mut().remove(header::ACCESS_CONTROL_REQUEST_HEADERS);
+    }
+    request
 }
 
 /// An HTTP/1 connection is closed after a response that was sent before the whole body was read. Without this header
@@ -205,7 +228,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 /// Records every response by its route, and adds the header with the applied log entries to responses of reads.
 /// The request has its account of memory from here on.
 async fn observe(
-    State((settings, memory)): State<(Arc<RestSettings>, Arc<Memory>)>,
+    State((settings, budget)): State<(Arc<RestSettings>, Arc<Budget>)>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -217,13 +240,7 @@ async fn observe(
     let event = |status, collection| ResponseEvent { method, route, status, started, collection };
     let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
     let accepts_encoding = request.headers().get(header::ACCEPT_ENCODING).is_some_and(|names| names != "identity");
-    let (budget, connection) = (memory.budget(), request.extensions().get::<Arc<ConnectionState>>().cloned());
-    if let Some(connection) = &connection
-        && request.version() == Version::HTTP_2
-    {
-        connection.begin_stream(started, &memory);
-    }
-    let account = budget.open();
+    let (account, connection) = (budget.open(), request.extensions().get().cloned());
     let (mut response, seen) = account.run_future(pin!(with_trace_or(started, next.run(request), given_up))).await;
     // Requests for all collections are not counted for any.
     let collection = seen.collection_id().filter(|_| route.starts_with(OF_A_COLLECTION));
