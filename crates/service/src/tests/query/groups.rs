@@ -116,15 +116,17 @@ async fn grouped_prefetches_are_not_cut_at_their_limits() {
 
 /// It compares each of them with all picked ones.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_grouped_prefetch_picks_diverse_hits_among_1_000_at_a_time() {
+async fn a_grouped_prefetch_picks_diverse_hits_among_1_000() {
     let fixture = Fixture::new(1, Vec::new()).await;
     fixture.service.write("c", upsert(line(1_100)), WAIT).await.unwrap();
-    let mmr = Mmr { diversity: 0.5, candidates_limit: None };
-    let prefetch = level(Ranking::Mmr { target: vector(dense([1.0, 0.0])), mmr });
-    let fused = level(Ranking::Fusion(Fusion::Rrf { k: 2, weights: None })).limit(2_000).over([prefetch]);
-    let (groups, trace) = with_trace(fixture.groups(by(fused, "n", 1))).await;
-    let limit_max = trace.plan.stages.iter().filter_map(|stage| stage.outline.limit).max();
-    assert_eq!((groups.len(), limit_max), (1_100, Some(1_000)));
+    let mmr = |candidates_limit| {
+        let mmr = Mmr { diversity: 0.5, candidates_limit };
+        level(Ranking::Mmr { target: vector(dense([1.0, 0.0])), mmr })
+    };
+    for prefetch in [mmr(None), mmr(Some(1_100))] {
+        let fused = level(Ranking::Fusion(Fusion::Rrf { k: 2, weights: None })).limit(2_000).over([prefetch]);
+        assert_eq!(fixture.groups(by(fused, "n", 1)).await.len(), 1_000);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
