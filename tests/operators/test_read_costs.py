@@ -432,6 +432,15 @@ def test_a_prefetch_of_multivectors_reads_about_its_limit_for_each_long_document
     assert ids_of(groups) == [[n, n + 1, n + 2] for n in range(0, 3_000, 600)] and 0 < reads <= 2_000
 
 
+def test_later_rounds_do_not_go_beyond_the_candidates_of_mmr(site):
+    config = {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: [n], lambda n: n // 2 if n else None, 500)
+    diverse = {"query": {"nearest": [0], "mmr": {"candidates_limit": 3}}}
+    last = {"query": [0], "filter": {"must": {"key": "indexed", "range": {"gte": 100}}}}
+    groups = grouped(node, {"prefetch": [diverse, last], "query": [0]}, group_by="indexed", limit=3)
+    assert ids_of(groups) == [[1], [2], [200, 201]]
+
+
 def test_a_grouped_sample_does_not_read_all_points(site):
     config = {"vectors": {"size": 1, "distance": "Dot"}, "hnsw_config": {"m": 0}}
     node = create_documents(site, config, lambda n: [n], lambda n: n // 2, 2_000)

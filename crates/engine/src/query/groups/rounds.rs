@@ -105,6 +105,9 @@ impl<'a> Query<'a> {
         let (Query { engine, route, options, .. }, page) = (self, Page { offset: 0, limit });
         Box::pin(async move {
             let level = branch.level;
+            if let Some(hits) = &branch.final_hits {
+                return Ok(hits.clone());
+            }
             let running = branch.prefetches.iter_mut().map(|prefetch| {
                 let limit_max = if is_mmr(prefetch.level) { MMR_HITS_MAX } else { usize::MAX };
                 self.run(prefetch, prefetch.level.core.limit.max(round.limit_min.min(limit_max)), round)
@@ -120,10 +123,13 @@ impl<'a> Query<'a> {
                 }
                 _ => engine.rank(route, level, &lists, page, options).await?,
             };
-            // MMR may have had too few candidates.
-            branch.is_exhausted = hits.len() < limit
-                && !is_mmr(level)
-                && (branch.is_past_threshold() || branch.prefetches.iter().all(|prefetch| prefetch.is_exhausted));
+            branch.is_exhausted = if let Resolved::Mmr { mmr, .. } = &level.core.ranking {
+                branch.final_hits = (mmr.candidates_limit == Some(hits.len())).then(|| hits.clone());
+                branch.final_hits.is_some()
+            } else {
+                hits.len() < limit
+                    && (branch.is_past_threshold() || branch.prefetches.iter().all(|prefetch| prefetch.is_exhausted))
+            };
             Ok(hits)
         })
     }
@@ -177,12 +183,14 @@ struct Branch<'a> {
     is_exhausted: bool,
     /// For a fusion, all hits of its earlier rounds, best first.
     ranked: Vec<ScoredHit>,
+    /// For MMR, its hits once they have reached its `candidates_limit`. Later rounds must not bring other candidates.
+    final_hits: Option<Vec<ScoredHit>>,
 }
 
 impl Branch<'_> {
     fn new(level: &Level) -> Branch<'_> {
         let prefetches = level.prefetches.iter().map(Branch::new).collect();
-        Branch { level, prefetches, is_exhausted: false, ranked: Vec::new() }
+        Branch { level, prefetches, is_exhausted: false, ranked: Vec::new(), final_hits: None }
     }
 
     /// Ranks the new hits of a fusion behind those of its earlier rounds, which keep their scores. A later round ranks the points of only a few
