@@ -243,7 +243,7 @@ impl ConnectionState {
         }
     }
 
-    /// A few unsent responses are probably being downloaded.
+    /// Returns whether its client is using it. A client with only a few unsent responses is probably downloading them.
     fn is_active(&self) -> bool {
         self.has_calls()
             || (1..UNREAD_COUNT).contains(&self.unsent_count.load(Ordering::Relaxed))

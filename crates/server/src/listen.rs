@@ -130,7 +130,7 @@ impl Connection {
         self.rest_buffer.iter_mut().for_each(RestBuffer::end_head);
     }
 
-    /// Fails a write that has to wait if the connection must close. Nothing is read from a client that does not read itself.
+    /// Fails a blocked write if the connection must close. While writes are blocked, hyper may not read, so no read would notice that.
     fn unless_closed<T>(&self, written: Poll<io::Result<T>>, cx: &Context<'_>) -> Poll<io::Result<T>> {
         match written {
             Poll::Pending if self.state.poll_must_close(cx) => {

@@ -123,7 +123,7 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
     Router::new().fallback_service(MapRequestLayer::new(outermost).layer(routes))
 }
 
-/// Does what every request needs, even one that the CORS layer answers by itself.
+/// Counts an HTTP/2 stream, and drops an oversized list of headers from a preflight. The CORS layer answers preflights before other layers see them.
 fn arrived(mut request: Request, memory: &Memory) -> Request {
     if request.version() == Version::HTTP_2
         && let Some(connection) = request.extensions().get::<Arc<ConnectionState>>()

@@ -144,7 +144,7 @@ fn size(groups: &[HitsOfGroup]) -> (usize, usize) {
     (groups.len(), groups.iter().map(|(_, hits)| hits.len()).sum())
 }
 
-/// Returns the hits of the groups with their scores among `hits`, and the other ones of those.
+/// Returns the hits that the groups already have, with their new scores from `hits`, and the rest of `hits`.
 fn rescored(groups: &[HitsOfGroup], hits: Vec<ScoredHit>) -> Result<(Keyed, Vec<ScoredHit>), Error> {
     let known: HashSet<_> = groups.iter().flat_map(|(_, hits)| hits).map(ScoredHit::point).collect();
     let (again, new): (Vec<_>, Vec<_>) = hits.into_iter().partition(|hit| known.contains(&hit.point()));
