@@ -244,7 +244,7 @@ def test_many_small_unread_responses_are_dropped_and_other_clients_are_served(no
     message = pb.GetCollectionInfoRequest(collection_name="c").SerializeToString()
     headers = {":method": "POST", ":scheme": "http", ":authority": "quiver", ":path": "/qdrant.Collections/Get"}
     with contextlib.ExitStack() as stack:
-        for _ in range(50):
+        for number in range(1, 51):
             client = stack.enter_context(socket.create_connection(("127.0.0.1", node.grpc_port), WAIT_S))
             (connection := h2.connection.H2Connection()).initiate_connection()
             for stream in range(1, 200, 2):
@@ -252,8 +252,10 @@ def test_many_small_unread_responses_are_dropped_and_other_clients_are_served(no
                 connection.send_data(stream, len(message).to_bytes(5) + message, end_stream=True)
             client.sendall(connection.data_to_send())
             assert len(call(node, "POST", f"{POINTS}/scroll", {})["points"]) == 2
+            if number == 3:
+                # So far, the responses take too little memory to be dropped.
+                eventually(lambda: node.metric("quiver_request_memory_bytes") > 300 * 100_000)
         eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Collections/Get",status="0"}') == 5_000)
-        assert node.metric("quiver_request_memory_bytes") > 40 << 20
 
 
 def test_groups_that_all_look_up_one_large_point(node):
