@@ -441,6 +441,16 @@ def test_later_rounds_do_not_go_beyond_the_candidates_of_mmr(site):
     assert ids_of(groups) == [[1], [2], [200, 201]]
 
 
+@pytest.mark.parametrize("is_reranked", [False, True])
+def test_later_rounds_use_all_candidates_of_mmr_and_no_others(site, is_reranked):
+    config = {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: [n], lambda n: n // 148, 500)
+    diverse = {"query": {"nearest": [0], "mmr": {"candidates_limit": 150, "diversity": 0}}}
+    diverse |= {"prefetch": {"query": [0]}} if is_reranked else {}
+    groups = grouped(node, {"prefetch": diverse, "query": [0]}, group_by="indexed", limit=3)
+    assert ids_of(groups) == [[0, 1, 2], [148, 149]]
+
+
 def test_a_grouped_sample_does_not_read_all_points(site):
     config = {"vectors": {"size": 1, "distance": "Dot"}, "hnsw_config": {"m": 0}}
     node = create_documents(site, config, lambda n: [n], lambda n: n // 2, 2_000)

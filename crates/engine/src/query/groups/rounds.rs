@@ -4,12 +4,12 @@
 //! group that a [`Survey`] has chosen. So its cost follows the size of the result.
 
 use std::cmp::Ordering;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
 use quiver_model::query::Direction;
-use quiver_model::{Condition, Filter};
+use quiver_model::{Condition, Filter, PointId};
 
 use super::survey::{OpenGroups, Survey};
 use super::{GROWTH, Grouping, HitsOfGroup, Keyed};
@@ -44,7 +44,7 @@ struct Round {
     /// The least limit of each.
     limit_min: usize,
     /// The points that a later round is restricted to.
-    among: Option<Filter>,
+    among: Option<BTreeSet<PointId>>,
 }
 
 impl<'a> Query<'a> {
@@ -77,9 +77,7 @@ impl<'a> Query<'a> {
             }
             // Every prefetch finds all of these, which changes their scores in a formula. So the earlier hits are scored again.
             ids.extend(groups.iter().flat_map(|(_, hits)| hits).map(|hit| hit.id.clone()));
-            let limit_min = self.limit_min().max(ids.len());
-            let round =
-                Round { limit_min, among: Some(Filter { must: vec![Condition::HasId(ids)], ..Filter::default() }) };
+            let round = Round { limit_min: self.limit_min().max(ids.len()), among: Some(ids) };
             let (mut found, hits) = rescored(&groups, self.run(&mut tree, limit, &round).await?)?;
             let mut new = engine.keys_of(route, root, &hits, grouping, options).await?.hits;
             // A point must not bring a closed group that it is in too, because the other points of that were not scored.
@@ -105,8 +103,9 @@ impl<'a> Query<'a> {
         let (Query { engine, route, options, .. }, page) = (self, Page { offset: 0, limit });
         Box::pin(async move {
             let level = branch.level;
-            if let Some(hits) = &branch.final_hits {
-                return Ok(hits.clone());
+            if let (Some(ids), Some(candidate_count)) = (&round.among, fixed_candidates(level)) {
+                let picks = self.all_picks(branch, limit, candidate_count).await?;
+                return Ok(picks.iter().filter(|hit| ids.contains(&hit.id)).cloned().collect());
             }
             let running = branch.prefetches.iter_mut().map(|prefetch| {
                 let limit_max = if is_mmr(prefetch.level) { MMR_HITS_MAX } else { usize::MAX };
@@ -115,23 +114,45 @@ impl<'a> Query<'a> {
             let lists = try_join_all(running.collect::<Vec<_>>()).await?;
             let hits = match (&level.core.ranking, &round.among) {
                 (_, None) if lists.is_empty() => engine.run_level(route, level, page, options).await?,
-                (_, Some(among)) if lists.is_empty() => {
-                    engine.run_level(route, &narrowed(level, among.clone())?, page, options).await?
+                (_, Some(ids)) if lists.is_empty() => {
+                    let among = Filter { must: vec![Condition::HasId(ids.clone())], ..Filter::default() };
+                    engine.run_level(route, &narrowed(level, among)?, page, options).await?
                 }
                 (Resolved::Fusion(fusion), _) => {
                     level.best_above_threshold(branch.rank_behind_earlier(fuse(fusion, &lists)), limit)
                 }
                 _ => engine.rank(route, level, &lists, page, options).await?,
             };
-            branch.is_exhausted = if let Resolved::Mmr { mmr, .. } = &level.core.ranking {
-                branch.final_hits = (mmr.candidates_limit == Some(hits.len())).then(|| hits.clone());
-                branch.final_hits.is_some()
+            branch.is_exhausted = if is_mmr(level) {
+                fixed_candidates(level) == Some(hits.len())
             } else {
                 hits.len() < limit
                     && (branch.is_past_threshold() || branch.prefetches.iter().all(|prefetch| prefetch.is_exhausted))
             };
             Ok(hits)
         })
+    }
+
+    /// Returns the hits that later rounds may take from MMR with a `candidates_limit`. Narrowing it would give it other candidates.
+    async fn all_picks<'b>(
+        self,
+        branch: &'b mut Branch<'_>,
+        limit: usize,
+        candidate_count: usize,
+    ) -> Result<&'b [ScoredHit], Error> {
+        if branch.picks.is_none() {
+            let round = Round { limit_min: self.limit_min().max(candidate_count.min(PREFETCH_LIMIT_MAX)), among: None };
+            branch.picks = Some(self.run(&mut Branch::new(branch.level), limit.max(MMR_HITS_MAX), &round).await?);
+        }
+        Ok(branch.picks.as_deref().unwrap_or_default())
+    }
+}
+
+/// Returns the `candidates_limit` of a level that uses MMR.
+fn fixed_candidates(level: &Level) -> Option<usize> {
+    match &level.core.ranking {
+        Resolved::Mmr { mmr, .. } => mmr.candidates_limit,
+        _ => None,
     }
 }
 
@@ -183,14 +204,14 @@ struct Branch<'a> {
     is_exhausted: bool,
     /// For a fusion, all hits of its earlier rounds, best first.
     ranked: Vec<ScoredHit>,
-    /// For MMR, its hits once they have reached its `candidates_limit`. Later rounds must not bring other candidates.
-    final_hits: Option<Vec<ScoredHit>>,
+    /// The result of [`Query::all_picks`], once a later round has needed it.
+    picks: Option<Vec<ScoredHit>>,
 }
 
 impl Branch<'_> {
     fn new(level: &Level) -> Branch<'_> {
         let prefetches = level.prefetches.iter().map(Branch::new).collect();
-        Branch { level, prefetches, is_exhausted: false, ranked: Vec::new(), final_hits: None }
+        Branch { level, prefetches, is_exhausted: false, ranked: Vec::new(), picks: None }
     }
 
     /// Ranks the new hits of a fusion behind those of its earlier rounds, which keep their scores. A later round ranks the points of only a few
