@@ -3,6 +3,7 @@
 After every case the server runs and has the same data as before. No status is a 5xx but 501.
 """
 
+import contextlib
 import http.client
 import json
 import math
@@ -627,6 +628,12 @@ def test_grpc_bad_frame(own_server, unchanged):
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
     frame = struct.pack(">I", 0xFFFFFF)[1:] + b"\0\1" + struct.pack(">I", 1) + b"\0\xff\xff\xff\xff"
     raw_bytes(own_server.grpc_port, preface + frame)
+
+
+def test_a_client_can_finish_sending_the_body_after_too_many_headers(own_server):
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", own_server.http_port, timeout=30)) as connection:
+        connection.request("PUT", f"/collections/{ONE}/points", bytes(20_000_000), {"X-Long": "y" * 1_000_000})
+        assert connection.getresponse().status == 431
 
 
 def test_an_unread_body_closes_the_connection_with_a_header() -> None:

@@ -199,9 +199,6 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
     calls = connection.data_to_send()
     clients = []
     for number in range(connection_count):
-        if number == 20:
-            # Connections are closed only after a second without a call.
-            time.sleep(1)
         for earlier in clients[number % 10 :: 10]:
             with contextlib.suppress(ConnectionError):
                 earlier.sendall(PING)
@@ -215,7 +212,7 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
                 frames.read(int.from_bytes(frame[:3]))
                 answered |= {int.from_bytes(frame[5:])} - {0}
     assert peak_mib(node) < LIMIT_MIB
-    assert any(is_closed(client) for client in clients)
+    eventually(lambda: any(is_closed(client) for client in clients))
     assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
     assert count(node, {}) == 1
 

@@ -6,10 +6,9 @@
 //!   call waits for a place, connections that have been idle for a while are closed.
 //! - **More connections may be open than there are places.** Calls may wait on half of these, further ones are refused. So
 //!   there is always a connection that can be closed for a new one: the oldest that has no place and does not wait for one.
-//! - **HTTP/2 connections hold memory between calls,** for responses that are not read and for streams that have ended. If the node lacks
-//!   memory, those that hold the most are closed.
 
-use std::cmp::Reverse;
+mod held;
+
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -20,12 +19,16 @@ use std::time::{Duration, Instant};
 use axum::http::Extensions;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use quiver_core::memory::Memory;
 use quiver_service::Need;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+pub use self::held::close_when_short;
+pub(crate) use self::held::{RESPONSE_BYTES, UnsentResponse};
 use crate::status::ApiError;
+
+/// The limit of concurrent calls on one HTTP/2 connection. Further ones wait. The client may cancel all of them before they are accepted.
+pub const STREAMS_MAX: u32 = 256;
 
 /// Only connections that have been idle for this long lose their place. Shorter than the interval of HTTP/2 pings, which
 /// count as use.
@@ -34,17 +37,6 @@ const IDLE_MIN: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait of a call for a place. Its client may be gone: that shows only when the request's body is read.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// An HTTP/2 connection keeps room for as many streams as it has ever carried at once. These are the room for one, and their limit.
-const KEPT_STREAM_BYTES: u64 = 1_536;
-const STREAMS_MAX: u64 = 256;
-/// What a connection holds for each unsent response besides its body, such as its task and its headers.
-pub(crate) const RESPONSE_BYTES: u64 = 8 << 10;
-/// A connection counts as active for this long after a request has arrived, unless it had [`UNREAD_COUNT`] unsent responses then.
-const ACTIVE_MS: u64 = 1_000;
-const UNREAD_COUNT: u64 = 32;
-/// While the node lacks memory, the connections are looked at this often at most.
-const SHED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connections of one listener.
 pub struct ConnectionLimit {
@@ -60,8 +52,6 @@ pub struct ConnectionLimit {
     all: Queue,
     /// Connections with a place.
     served: Queue,
-    /// When connections were last looked at for lack of memory.
-    shed_at: Mutex<Instant>,
     /// How long a connection must have been idle to lose its place.
     pub idle_min: Duration,
 }
@@ -76,7 +66,6 @@ impl ConnectionLimit {
             first_in_line: tokio::sync::Mutex::default(),
             all: Queue::default(),
             served: Queue::default(),
-            shed_at: Mutex::new(Instant::now()),
             idle_min: IDLE_MIN,
         }
     }
@@ -86,11 +75,6 @@ impl ConnectionLimit {
         let is_spare = |one: &ConnectionState| !one.place.initialized() && one.is_idle_for(Duration::ZERO);
         let permit = acquire(&self.open, || self.all.close_first(is_spare)).await;
         let connection = Arc::new(ConnectionState {
-            unsent_bytes: AtomicU64::new(0),
-            unsent_count: AtomicU64::new(0),
-            stream_count: AtomicU64::new(0),
-            active_ms: AtomicU64::new(0),
-            is_shed: AtomicBool::new(false),
             // A listener on all addresses sees those of IPv4 as part of IPv6.
             client: client.to_canonical(),
             limit: Arc::clone(self),
@@ -98,6 +82,7 @@ impl ConnectionLimit {
             calls: AtomicUsize::new(0),
             opened: Instant::now(),
             written_ms: AtomicU64::new(0),
+            held: held::Held::default(),
             has_unread_body: AtomicBool::new(false),
             must_close: AtomicBool::new(false),
             reader: AtomicWaker::new(),
@@ -105,30 +90,6 @@ impl ConnectionLimit {
         });
         self.all.push(&connection);
         connection
-    }
-
-    /// Closes the connections that hold the most memory, until all together hold a sixteenth of the limit. Active ones come last, and only if
-    /// the process is about to be killed.
-    fn shed(&self, memory: &Memory) {
-        let Some(mut shed_at) = self.shed_at.try_lock().filter(|at| at.elapsed() >= SHED_INTERVAL) else { return };
-        *shed_at = Instant::now();
-        let all: Vec<_> = self.all.0.lock().iter().filter_map(Weak::upgrade).collect();
-        let weighed = all.iter().map(|one| (one.is_active(), one.held_bytes(), one));
-        let mut open: Vec<_> = weighed.filter(|(_, bytes, _)| *bytes > 0).collect();
-        let mut held_bytes: u64 = open.iter().map(|(_, bytes, _)| bytes).sum();
-        let (mean_bytes, is_exhausted) =
-            (held_bytes / open.len().max(1) as u64, memory.used_bytes() >= memory.exhausted_bytes());
-        open.retain(|(is_active, bytes, _)| *bytes >= mean_bytes / 2 && (is_exhausted || !is_active));
-        open.sort_by_key(|(is_active, bytes, _)| (*is_active, Reverse(*bytes)));
-        for (_, bytes, connection) in open {
-            if held_bytes <= memory.limit_bytes() / 16 {
-                return;
-            }
-            tracing::debug!(client = %connection.client, bytes, "closing a connection for lack of memory");
-            connection.is_shed.store(true, Ordering::Release);
-            connection.reader.wake();
-            held_bytes -= bytes;
-        }
     }
 
     /// Waits for a place, for which an idle connection may have to close.
@@ -167,6 +128,10 @@ impl Queue {
         queue.push_back(Arc::downgrade(connection));
     }
 
+    fn open(&self) -> Vec<Arc<ConnectionState>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// Closes the first connection that `may_close`. It and those before it come last the next time, so that none of them is
     /// looked at for each new client.
     fn close_first(&self, may_close: impl Fn(&ConnectionState) -> bool) {
@@ -196,14 +161,7 @@ pub struct ConnectionState {
     opened: Instant,
     /// The time of the last write, in milliseconds after `opened`.
     written_ms: AtomicU64,
-    /// The memory of the bodies of its responses that have not been sent yet, and their number.
-    pub(crate) unsent_bytes: AtomicU64,
-    pub(crate) unsent_count: AtomicU64,
-    /// The number of HTTP/2 streams that it has carried, and when one last counted as activity.
-    stream_count: AtomicU64,
-    active_ms: AtomicU64,
-    /// Whether it must close for lack of memory, even with calls in flight.
-    is_shed: AtomicBool,
+    held: held::Held,
     has_unread_body: AtomicBool,
     must_close: AtomicBool,
     reader: AtomicWaker,
@@ -220,34 +178,6 @@ impl ConnectionState {
         // It is in use again: another one is closed instead.
         self.must_close.store(false, Ordering::Release);
         CallUnderWay(Arc::clone(self))
-    }
-
-    /// Counts a request that has arrived over HTTP/2. If the node lacks memory, connections may have to close.
-    pub(crate) fn begin_stream(&self, now: Instant, memory: &Memory) {
-        self.stream_count.fetch_add(1, Ordering::Relaxed);
-        if self.unsent_count.load(Ordering::Relaxed) < UNREAD_COUNT {
-            self.active_ms.store(self.milliseconds_at(now), Ordering::Relaxed);
-        }
-        if memory.budget().is_congested() || memory.is_short() {
-            self.limit.shed(memory);
-        }
-    }
-
-    /// Returns how much memory it may hold for HTTP/2 streams. It is not known how many of them were open at once. It holds none once it is shed.
-    fn held_bytes(&self) -> u64 {
-        let unsent =
-            self.unsent_bytes.load(Ordering::Relaxed) + self.unsent_count.load(Ordering::Relaxed) * RESPONSE_BYTES;
-        match self.stream_count.load(Ordering::Relaxed) {
-            count @ 1.. if !self.is_shed.load(Ordering::Acquire) => count.min(STREAMS_MAX) * KEPT_STREAM_BYTES + unsent,
-            _ => 0,
-        }
-    }
-
-    /// Returns whether its client is using it. A client with only a few unsent responses is probably downloading them.
-    fn is_active(&self) -> bool {
-        self.has_calls()
-            || (1..UNREAD_COUNT).contains(&self.unsent_count.load(Ordering::Relaxed))
-            || self.milliseconds_at(Instant::now()) < self.active_ms.load(Ordering::Relaxed) + ACTIVE_MS
     }
 
     fn milliseconds_at(&self, time: Instant) -> u64 {
@@ -277,7 +207,7 @@ impl ConnectionState {
     /// later.
     pub fn poll_must_close(&self, context: &Context<'_>) -> bool {
         self.reader.register(context.waker());
-        self.is_shed.load(Ordering::Acquire) || (self.must_close.load(Ordering::Acquire) && !self.has_calls())
+        self.held.is_shed() || (self.must_close.load(Ordering::Acquire) && !self.has_calls())
     }
 
     /// Whether no call is in flight and nothing has been written for this long.

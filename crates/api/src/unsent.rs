@@ -1,7 +1,6 @@
 //! Keeps a response charged to its request until the client has read it, and drops a large one if the client has stopped reading.
 
 use std::pin::Pin;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use quiver_meter::{Account, Budget, InTransit};
 use quiver_runtime::task;
 use tokio::time::{Instant, sleep};
 
-use crate::connections::{ConnectionState, RESPONSE_BYTES};
+use crate::connections::{ConnectionState, RESPONSE_BYTES, UnsentResponse};
 
 /// The connection gets copies of at most this size, so that it holds little of a response that is dropped.
 const PIECE_BYTES: usize = 128 << 10;
@@ -36,41 +35,23 @@ pub(crate) fn charged(
 ) -> Body {
     let budget = Arc::clone(account.budget());
     let is_congested = budget.is_congested();
-    if is_congested && connection.as_ref().is_some_and(|one| one.unsent_bytes.load(Relaxed) > BEHIND_BYTES) {
+    if is_congested && connection.as_ref().is_some_and(|one| one.unsent_bytes() > BEHIND_BYTES) {
         return Body::from_stream(futures::stream::iter([Err::<Bytes, _>(NOT_READ)]));
     }
     let (bytes, body) = match account.is_small() && !is_congested {
         true => (account.bytes(), body),
         false => (account.bytes().min(PIECE_BYTES as u64), Body::new(Unsent::new(body, account))),
     };
-    if let Some(connection) = &connection {
-        connection.unsent_bytes.fetch_add(bytes, Relaxed);
-        connection.unsent_count.fetch_add(1, Relaxed);
-    }
-    Body::new(Counted {
-        body,
-        count: Arc::new(Count {
-            bytes,
-            _transit: budget.in_transit(bytes + encoder_bytes + RESPONSE_BYTES),
-            connection,
-        }),
-    })
+    let count = Count {
+        _in_budget: budget.in_transit(bytes + encoder_bytes + RESPONSE_BYTES),
+        _in_connection: connection.map(|connection| connection.begin_response(bytes)),
+    };
+    Body::new(Counted { body, count: Arc::new(count) })
 }
 
 struct Count {
-    /// What its connection counts.
-    bytes: u64,
-    _transit: InTransit,
-    connection: Option<Arc<ConnectionState>>,
-}
-
-impl Drop for Count {
-    fn drop(&mut self) {
-        if let Some(connection) = &self.connection {
-            connection.unsent_bytes.fetch_sub(self.bytes, Relaxed);
-            connection.unsent_count.fetch_sub(1, Relaxed);
-        }
-    }
+    _in_budget: InTransit,
+    _in_connection: Option<UnsentResponse>,
 }
 
 /// A body that is counted until the connection has dropped both it and all of its data.

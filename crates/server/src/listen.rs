@@ -14,7 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
-use quiver_api::connections::{ConnectionLimit, ConnectionState};
+use quiver_api::connections::{ConnectionLimit, ConnectionState, STREAMS_MAX};
 use quiver_meter::Budget;
 use quiver_runtime::task;
 use quiver_tls::{Accepted, Acceptor, Incoming};
@@ -24,7 +24,7 @@ use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
 use super::Failure;
-use super::linger::Linger;
+use super::linger::{Linger, is_sending};
 use super::rest_buffer::RestBuffer;
 
 /// An HTTP/1 connection without a request is closed after this time. Load balancers reuse idle connections for up to 60
@@ -37,9 +37,6 @@ const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(60);
 /// Connections that the system keeps until they are accepted, if its own limit allows (net.core.somaxconn). The usual 128
 /// are soon there when many clients connect at once, and the others try again after a second.
 const BACKLOG: u32 = 4096;
-
-/// Concurrent calls on one HTTP/2 connection. All of them may be cancelled before they are processed.
-const HTTP2_STREAMS_MAX: u32 = 256;
 
 /// A bound socket with a limited number of connections.
 pub(super) struct Listener {
@@ -185,7 +182,7 @@ impl AsyncWrite for Connection {
         if linger.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
-        if !state.has_unread_body() || state.poll_must_close(cx) {
+        if state.poll_must_close(cx) || (linger.is_none() && !state.has_unread_body() && !is_sending(stream, cx)) {
             return Poll::Ready(Ok(()));
         }
         linger.get_or_insert_with(Linger::begin).poll(stream, cx)
@@ -218,8 +215,8 @@ pub(super) async fn serve_rest(
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(HTTP2_PING_INTERVAL)
-        .max_concurrent_streams(HTTP2_STREAMS_MAX)
-        .max_pending_accept_reset_streams(HTTP2_STREAMS_MAX as usize);
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize);
     let graceful = GracefulShutdown::new();
     let mut stop = std::pin::pin!(stop);
     loop {

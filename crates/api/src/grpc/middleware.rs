@@ -75,7 +75,7 @@ impl Middleware {
         let state = Arc::clone(&self.state);
         let (memory, connection) =
             (state.service.memory(), request.extensions().get::<Arc<ConnectionState>>().cloned());
-        connection.iter().for_each(|connection| connection.begin_stream(started, memory));
+        connection.iter().for_each(|connection| connection.begin_stream(started));
         let Some((&method, &need)) = state.methods.get_key_value(request.uri().path()) else {
             // Not counted: callers must not be able to create metric labels.
             let name = request.uri().path().trim_start_matches('/');

@@ -66,6 +66,7 @@ use self::pb::snapshots_server::SnapshotsServer;
 use self::points::PointsRpc;
 use self::snapshots::SnapshotsRpc;
 use crate::auth::Keys;
+use crate::connections::STREAMS_MAX;
 use crate::responses::Responses;
 
 /// The size of a decoded request, bytes. Qdrant has no limit over gRPC, and some clients upload whole files in one
@@ -91,9 +92,6 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The size of HTTP/2 frames. A connection buffers each one until it is complete, and no request is charged for that.
 const FRAME_BYTES_MAX: u32 = 16 << 10;
-/// Concurrent calls on one connection; further ones wait. All of them may be reset by the client before they are
-/// accepted. An idle connection keeps about 1 KiB for each call that it has had at once.
-const STREAMS_PER_CONNECTION_MAX: u32 = 256;
 /// An idle connection is pinged at this interval, and closed if the answer takes longer than the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -157,8 +155,8 @@ where
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))
+        .max_concurrent_streams(STREAMS_MAX)
+        .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .serve_with_incoming_shutdown(server, connections, stop)

@@ -15,7 +15,6 @@ use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Version
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, SizeHint};
-use quiver_core::memory::Memory;
 use quiver_meter::Budget;
 use quiver_service::{CallTrace, Need, Service, with_trace_or};
 use tower::Layer;
@@ -96,7 +95,7 @@ struct Gate {
 pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Needs, paths: Paths) -> Router {
     let settings = Arc::clone(&rest.settings);
     let is_cors_enabled = settings.is_cors_enabled;
-    let memory = Arc::clone(service.memory());
+    let budget = Arc::clone(service.memory().budget());
     let gate = Arc::new(Gate { settings: Arc::clone(&settings), service, needs });
     let is_unmarked = |_, _, _: &HeaderMap, extensions: &Extensions| extensions.get::<Uncompressed>().is_none();
     let is_compressed = SizeAbove::new(ONE_PACKET_BYTES).and(NOT_FOR_FILES).and(is_unmarked);
@@ -104,7 +103,7 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
         .with_state(rest)
         // Each call of `layer` adds a box that is cloned for every request. In a tuple, the first layer is the outermost.
         .layer((
-            middleware::from_fn_with_state((settings, Arc::clone(memory.budget())), observe),
+            middleware::from_fn_with_state((settings, budget), observe),
             CatchPanicLayer::custom(panic_response),
             middleware::from_fn_with_state(gate, check_caller),
         ))
@@ -119,16 +118,16 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
     }
     // Around the router, because it must match the rewritten path.
     let paths = Arc::new(paths);
-    let outermost = move |request: Request| paths.rewrite(arrived(request, &memory));
+    let outermost = move |request: Request| paths.rewrite(arrived(request));
     Router::new().fallback_service(MapRequestLayer::new(outermost).layer(routes))
 }
 
 /// Counts an HTTP/2 stream, and drops an oversized list of headers from a preflight. The CORS layer answers preflights before other layers see them.
-fn arrived(mut request: Request, memory: &Memory) -> Request {
+fn arrived(mut request: Request) -> Request {
     if request.version() == Version::HTTP_2
         && let Some(connection) = request.extensions().get::<Arc<ConnectionState>>()
     {
-        connection.begin_stream(Instant::now(), memory);
+        connection.begin_stream(Instant::now());
     }
     if request.method() == Method::OPTIONS
         && request
