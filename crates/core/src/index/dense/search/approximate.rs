@@ -69,11 +69,16 @@ impl<R: Rows> Search<'_, R> {
         vector.is_ok_and(|vector| length(R::numbers(&vector)) > norms.shortest() * SHORTER_BY)
     }
 
-    /// Returns the standard deviation of the error of a slot's estimated distance, over all directions of the query.
-    fn expected_error(&self, slot: Slot) -> f32 {
-        let codes = self.index.rows.dense().and_then(|rows| rows.codes()).filter(|_| self.index.encoded.contains(slot));
-        let Some((codes, center)) = codes.and_then(|codes| Some((codes, codes.center()?))) else { return 0.0 };
-        codes.kernel().walk_error(codes.first_part(self.pin, slot), distance_from(center, self.numbers))
+    /// Returns a function for the standard deviation of the error of a slot's estimated distance, over all directions of the query.
+    fn expected_errors(&self) -> impl Fn(Slot) -> f32 {
+        let codes = self.index.rows.dense().and_then(|rows| rows.codes());
+        let codes = codes.and_then(|codes| Some((codes, distance_from(codes.center()?, self.numbers))));
+        move |slot| match codes {
+            Some((codes, query_length)) if self.index.encoded.contains(slot) => {
+                codes.kernel().walk_error(codes.first_part(self.pin, slot), query_length)
+            }
+            _ => 0.0,
+        }
     }
 
     #[inline]
@@ -122,7 +127,24 @@ struct Rescored {
     errors: Errors,
     /// The errors of near-duplicates are alike, and may all be small by chance. So the margin is at least what any code leads one to expect.
     margin_min: Option<f32>,
+    /// The largest expected error among them, if the search skips unwanted candidates.
+    deviation_max: f32,
 }
+
+impl Rescored {
+    /// Returns by how much the estimate of a candidate with this expected error may be too large. The errors so far count for less if it
+    /// is much shorter than the vectors that they are from.
+    fn error_max(&self, margin: f32, deviation: f32) -> f32 {
+        /// A candidate is ruled out by a threshold if its estimate is this many standard deviations beyond it.
+        const DEVIATIONS: f32 = 3.5;
+        let Some(first) = self.margin_min.filter(|_| self.errors.count() >= ERRORS_MIN) else { return f32::INFINITY };
+        let share = if deviation > 0.0 { (2.0 * deviation / self.deviation_max).min(1.0) } else { 1.0 };
+        (share * margin.max(DEVIATIONS * first)).max(DEVIATIONS * deviation)
+    }
+}
+
+/// A search for ten hits has seen this many errors before it relies on them.
+const ERRORS_MIN: usize = 11;
 
 impl<R: Rows> RingSearch<'_, '_, R> {
     /// Scans the unindexed vectors, and fills the pool with the first candidates.
@@ -306,10 +328,6 @@ impl<R: Rows> RingSearch<'_, '_, R> {
     /// if their estimates were off by more than [the errors so far](Errors::margin) suggest.
     fn rescore(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<(), CodesMislead> {
         const BATCH: usize = 16;
-        /// A search for ten hits has seen this many errors before it relies on them.
-        const ERRORS_MIN: usize = 11;
-        /// A candidate is ruled out by a threshold if its estimate is this many standard deviations beyond it.
-        const DEVIATIONS: f32 = 3.5;
         /// Rescoring ends if the next candidate is predicted to be this many standard deviations beyond the last hit.
         const DEVIATIONS_TO_END: f64 = 2.6;
         /// After the last candidate, this is enough, because the alternative is to repeat the search with the vectors.
@@ -332,6 +350,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         };
         let is_costly = search.index.rows.has_files();
         let mut unwanted = search.rescoring.unwanted();
+        let expected_errors = unwanted.is_some().then(|| search.expected_errors());
         let bits = search.index.rows.dense().and_then(|rows| rows.codes()).map(|codes| codes.bits());
         // Reads from a disk are worth a small risk. The errors of single bits are always large, so the risk would not be rare.
         let may_predict = is_costly && by_vectors && unwanted.is_none() && bits != Some(CodeBits::One);
@@ -343,13 +362,9 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             // Candidates that the caller does not want are not compared, so they show nothing about the errors.
             let may_end = rescored.count >= count_min && (unwanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
             if (may_end || unwanted.is_some()) && by_vectors {
-                rescored.margin_min.get_or_insert_with(|| search.expected_error(next.slot()));
+                rescored.margin_min.get_or_insert_with(|| search.expected_errors()(next.slot()));
             }
             let margin = rescored.errors.margin().max(rescored.margin_min.unwrap_or(0.0));
-            let error_max = match rescored.margin_min.filter(|_| rescored.errors.count() >= ERRORS_MIN) {
-                Some(deviation) => margin.max(DEVIATIONS * deviation),
-                None => f32::INFINITY,
-            };
             let worst = nearest.worst().filter(|_| may_end);
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
             if is_beyond(next) || is_predicted(&rescored.errors, next, worst, DEVIATIONS_TO_END) {
@@ -366,7 +381,13 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 if ranking.has(candidate.slot()) {
                     continue;
                 }
-                if unwanted.as_mut().is_none_or(|unwanted| !unwanted.contains(candidate, error_max, pool)) {
+                let is_wanted = unwanted.as_mut().zip(expected_errors.as_ref()).is_none_or(|(unwanted, expected)| {
+                    let deviation = expected(candidate.slot());
+                    let is_wanted = !unwanted.contains(candidate, rescored.error_max(margin, deviation), pool);
+                    rescored.deviation_max = rescored.deviation_max.max(if is_wanted { deviation } else { 0.0 });
+                    is_wanted
+                });
+                if is_wanted {
                     estimates[fresh.len()] = candidate.distance();
                     fresh.push(candidate.slot());
                     // The caller looks up the IDs of the hits next.
