@@ -79,6 +79,17 @@ def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshol
         assert_few_reads_with_threshold(node, limit=300, filter={"must": condition})
 
 
+def test_a_score_threshold_saves_reads_if_the_lengths_of_vectors_vary(site):
+    rng = np.random.default_rng(2)
+    node = create(site, rows := rng.standard_normal((COUNT, 64)) * rng.lognormal(0, 0.9, (COUNT, 1)), "Dot")
+    for query in rng.standard_normal((20, 64)):
+        best = np.argsort(-rows @ query)[:21]
+        body = {"query": query.tolist(), "limit": 10_000, "score_threshold": np.mean(rows[best[19:]] @ query)}
+        response = httpx.post(f"{node.url}/collections/c/points/query?explain=true", json=body, timeout=WAIT_S)
+        assert [hit["id"] for hit in response.json()["result"]["points"]] == best[:20].tolist()
+        assert 0 < sum(map(int, re.findall(r'"rescored":(\d+)', response.text))) < 400
+
+
 def test_a_score_threshold_saves_reads_in_queries_by_examples(site):
     node, (first, second) = create(site, ROWS, "Cosine"), vectors(2, 2).tolist()
     queries = [{"recommend": {"positive": [first, second], "strategy": strategy}} for strategy in ("best_score", "sum_scores")]
@@ -449,6 +460,26 @@ def test_later_rounds_use_all_candidates_of_mmr_and_no_others(site, is_reranked)
     diverse |= {"prefetch": {"query": [0]}} if is_reranked else {}
     groups = grouped(node, {"prefetch": diverse, "query": [0]}, group_by="indexed", limit=3)
     assert ids_of(groups) == [[0, 1, 2], [148, 149]]
+
+
+def test_the_hits_that_groups_search_for_do_not_follow_the_length_of_documents(site):
+    config = {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: [n], lambda n: n // 500, 6_000)
+    body = {"query": [0], "group_by": "indexed"}
+    response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S)
+    assert ids_of(response.json()["result"]["groups"]) == [[n, n + 1, n + 2] for n in range(0, 5_000, 500)]
+    assert sum(map(int, re.findall(r'"limit":(\d+)', response.text))) < 1_000
+
+
+def test_groups_are_ordered_although_the_first_search_misses_the_best_one(site):
+    rng = np.random.default_rng(0)
+    rows = np.repeat(rng.standard_normal((12, 32)), 400, axis=0) + 0.15 * rng.standard_normal((4_800, 32))
+    config = {"vectors": {"size": 32, "distance": "Dot"}, "hnsw_config": {"m": 4, "ef_construct": 8, "full_scan_threshold": 10}}
+    node = create_documents(site, config, lambda n: rows[n].tolist(), lambda n: n // 400, len(rows))
+    eventually(lambda: call(node, "GET", "/collections/c")["indexed_vectors_count"] == len(rows))
+    for query in rng.standard_normal((40, 32)).tolist():
+        scores = [group["hits"][0]["score"] for group in grouped(node, {"query": query}, group_by="indexed")]
+        assert len(scores) == 10 and scores == sorted(scores, reverse=True)
 
 
 def test_a_grouped_sample_does_not_read_all_points(site):

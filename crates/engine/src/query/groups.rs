@@ -1,10 +1,9 @@
 //! Groups hits by a field (docs/protocol.md, "Groups").
 //!
-//! A query without prefetches is run with a growing limit until there are enough groups. If its best hits are of few groups, the
-//! others are found by the same query among points with other values. Groups that lack hits are then filled, by a filter on the
-//! field, too. Queries with prefetches are grouped in [`rounds`].
+//! Queries without prefetches are grouped in [`searches`], and the others in [`rounds`].
 
 mod rounds;
+mod searches;
 mod survey;
 
 use std::collections::hash_map::Entry;
@@ -21,24 +20,19 @@ use quiver_model::{Condition, Filter, Path, PayloadSelector, PointId, Record, Sc
 use quiver_shard::ReadError;
 use serde_json::Value;
 
-use super::resolve::{Level, Resolved};
+use super::resolve::Level;
 use super::result_fields::{ResultFields, bare_bytes};
 use crate::checks::check_room_for_selector;
 use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
-use crate::merge::{Page, ScoredHit};
+use crate::merge::ScoredHit;
 use crate::reach::Reach;
 use crate::read::RecordsRead;
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
 
-/// First limit of a query without prefetches.
-const HITS_FIRST: usize = 64;
 /// Factor by which the limit grows.
 const GROWTH: usize = 4;
-/// Without an index of the field, a filter that leaves out the known groups may have to read all payloads. So the limit first grows up to
-/// this many hits, for as long as that finds new groups.
-const HITS_UNFILTERED_MAX: usize = 4_096;
 /// Points whose groups are read at once. Each read prepares the query's filter, which may be long.
 const KEYS_POINTS_MAX: usize = 16_384;
 
@@ -99,7 +93,11 @@ impl Engine {
         let level = self.resolved(&route, request.root, options).await?;
         let grouping = Grouping { path: request.group_by, group_count, group_size: request.group_size };
         let filter = level.passed()?;
-        let groups = self.grouped(&route, level, &grouping, options).await?;
+        let query = rounds::Query { engine: self, route: &route, root: &level, grouping: &grouping, options };
+        let groups = match level.is_plain() {
+            true => searches::groups(query).await?,
+            false => Box::pin(query.groups()).await?,
+        };
 
         let fields = ResultFields { with_payload: request.with_payload, with_vectors: request.with_vectors };
         let groups = self.gather_one(&route, GroupFieldsRead { groups, filter, fields }, options).await?;
@@ -125,75 +123,6 @@ impl Engine {
             Ok(Group { id, hits, lookup: lookup.cloned() })
         });
         groups.collect()
-    }
-
-    /// The groups with their hits.
-    async fn grouped(
-        &self,
-        route: &CollectionRoute,
-        mut level: Level,
-        grouping: &Grouping,
-        options: ReadOptions,
-    ) -> Result<Vec<HitsOfGroup>, Error> {
-        if !level.prefetches.is_empty() || matches!(level.core.ranking, Resolved::Mmr { .. }) {
-            return Box::pin(rounds::Query { engine: self, route, root: &level, grouping, options }.groups()).await;
-        }
-        let unfiltered_max = if is_indexed(route, &grouping.path) { 0 } else { HITS_UNFILTERED_MAX };
-        let (mut take, mut known_count) = (grouping.hit_count().max(HITS_FIRST), None);
-        let mut groups = loop {
-            let found = self.keyed(route, &level, take, grouping, options).await?;
-            let groups = grouping.groups(&found.hits)?;
-            if found.count < take {
-                return Ok(groups);
-            }
-            let has_found_more = known_count.replace(groups.len()) < Some(groups.len());
-            if groups.len() >= grouping.group_count || take >= unfiltered_max || !has_found_more {
-                break groups;
-            }
-            take = take.saturating_mul(GROWTH);
-        };
-        let own = level.core.filter.clone();
-        let within = |groups: Filter| Some(Arc::new(own.as_deref().cloned().unwrap_or_default().merged(groups)));
-        // Often there are no others, and all hits would have to be read to find that out.
-        let mut is_last = false;
-        while groups.len() < grouping.group_count && !is_last {
-            let outside = outside_groups(&grouping.path, groups.iter().map(|(id, _)| id));
-            Arc::make_mut(&mut level.core).filter = within(outside);
-            let found = self.keyed(route, &level, take, grouping, options).await?;
-            is_last = found.count < take;
-            let others = grouping.others(found.hits, &groups)?;
-            groups.extend(others);
-            take = take.saturating_mul(GROWTH);
-        }
-        groups.truncate(grouping.group_count);
-        // The groups are final; those that lack hits are filled with hits further down the ranking.
-        loop {
-            let short: Vec<GroupId> =
-                groups.iter().filter(|(_, hits)| hits.len() < grouping.group_size).map(|(id, _)| id.clone()).collect();
-            if short.is_empty() {
-                return Ok(groups);
-            }
-            let inside = in_groups(&grouping.path, short.iter());
-            Arc::make_mut(&mut level.core).filter = within(inside);
-            let found = self.keyed(route, &level, take, grouping, options).await?;
-            grouping.fill(&mut groups, &short, &found.hits)?;
-            if found.count < take {
-                return Ok(groups);
-            }
-            take = take.saturating_mul(GROWTH);
-        }
-    }
-
-    async fn keyed(
-        &self,
-        route: &CollectionRoute,
-        level: &Level,
-        take: usize,
-        grouping: &Grouping,
-        options: ReadOptions,
-    ) -> Result<Keys, Error> {
-        let hits = self.run_level(route, level, Page { offset: 0, limit: take }, options).await?;
-        self.keys_of(route, level, &hits, grouping, options).await
     }
 
     async fn keys_of(

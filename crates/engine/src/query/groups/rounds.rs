@@ -182,7 +182,7 @@ fn rescored(groups: &[HitsOfGroup], hits: Vec<ScoredHit>) -> Result<(Keyed, Vec<
 }
 
 /// Compares two hits of a query. The better one is less.
-fn order(core: &Core, a: &ScoredHit, b: &ScoredHit) -> Ordering {
+pub(super) fn order(core: &Core, a: &ScoredHit, b: &ScoredHit) -> Ordering {
     match &core.ranking {
         Resolved::ById => a.id.cmp(&b.id),
         Resolved::Mmr { .. } | Resolved::Sample => Ordering::Equal,
@@ -241,7 +241,7 @@ impl Branch<'_> {
     }
 }
 
-/// Returns a copy of an innermost prefetch that finds only the points that pass the filter.
+/// Returns a copy of a level without prefetches that finds only the points that pass the filter.
 pub(super) fn narrowed(level: &Level, filter: Filter) -> Result<Level, Error> {
     let mut level = level.clone();
     let own = level.core.filter.as_deref().cloned().unwrap_or_default();
