@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import pathlib
 import random
 import resource
 import socket
@@ -20,6 +21,8 @@ from test_memory_budget import LIMIT_MIB, limited, peak_mib
 
 GRPC = {"content-type": "application/grpc"}
 FRAME = bytes(16_000)
+# The node rejects writes once it takes 60 MiB.
+LOW_THRESHOLD = {"STORAGE__QUOTAS__MAX_RESIDENT_MEMORY_PERCENT": "15"}
 PING = b"\0\0\x08\x06" + bytes(13)
 
 
@@ -47,7 +50,7 @@ class Http2Client:
 
     def __init__(self, stack, port):
         self.socket = stack.enter_context(socket.create_connection(("127.0.0.1", port), WAIT_S))
-        self.connection, self.responses = h2.connection.H2Connection(), {}
+        self.connection, self.responses, self.received_bytes = h2.connection.H2Connection(), {}, 0
         self.connection.initiate_connection()
         self.receive_until(lambda: self.connection.outbound_flow_control_window > 1_000_000)
 
@@ -55,6 +58,7 @@ class Http2Client:
         self.socket.sendall(self.connection.data_to_send())
         while not condition():
             assert (data := self.socket.recv(1 << 20))
+            self.received_bytes += len(data)
             for event in self.connection.receive_data(data):
                 if isinstance(event, h2.events.ResponseReceived | h2.events.StreamReset):
                     self.responses.setdefault(event.stream_id, dict(getattr(event, "headers", [])))
@@ -175,15 +179,16 @@ def is_closed(client):
 
 
 @pytest.mark.parametrize(
-    ("path", "window", "connection_count"),
+    ("node", "path", "window", "connection_count"),
     [
-        pytest.param("/healthz", 0, 40, id="unread"),
-        pytest.param("/grpc.health.v1.Health/Watch", 65_535, 40, id="endless"),
-        pytest.param("/healthz", 0, 300, id="many unread", marks=pytest.mark.long),
-        pytest.param("/qdrant.Points/Count", 0, 600, id="many unread over gRPC", marks=pytest.mark.long),
-        pytest.param("/healthz", 65_535, 2_000, id="many ended", marks=pytest.mark.long),
-        pytest.param("/qdrant.Points/Unknown", 65_535, 2_000, id="many unknown", marks=pytest.mark.long),
+        pytest.param(LOW_THRESHOLD, "/healthz", 0, 40, id="unread"),
+        pytest.param(LOW_THRESHOLD, "/grpc.health.v1.Health/Watch", 65_535, 40, id="endless"),
+        pytest.param({}, "/healthz", 0, 300, id="many unread", marks=pytest.mark.long),
+        pytest.param({}, "/qdrant.Points/Count", 0, 600, id="many unread over gRPC", marks=pytest.mark.long),
+        pytest.param({}, "/healthz", 65_535, 2_000, id="many ended", marks=pytest.mark.long),
+        pytest.param({}, "/qdrant.Points/Unknown", 65_535, 2_000, id="many unknown", marks=pytest.mark.long),
     ],
+    indirect=["node"],
 )
 def test_tiny_responses_on_many_connections(node, stack, path, window, connection_count):
     """Each connection makes 250 calls at once, and then only pings. They all send the same bytes."""
@@ -217,6 +222,7 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
     assert count(node, {}) == 1
 
 
+@pytest.mark.parametrize("node", [LOW_THRESHOLD], indirect=True)
 def test_a_connection_that_leaves_responses_unread_is_closed_although_it_makes_further_calls(node, stack):
     def unread_client():
         client = Http2Client(stack, node.http_port)
@@ -228,11 +234,76 @@ def test_a_connection_that_leaves_responses_unread_is_closed_although_it_makes_f
 
     clients = []
     with pytest.raises(ConnectionError):
-        for number in range(80):
+        for number in range(200):
             clients += [unread_client()] if number < 40 else []
             time.sleep(0.1 * (number >= 40))
             for client in clients:
                 client.send("/healthz", {":method": "HEAD"}, [b""])
+
+
+def test_clients_that_read_late_get_all_responses_while_memory_is_free(node, stack):
+    node.write("c", [1], payload={"text": "x" * 40_000})
+    clients = [Http2Client(stack, node.http_port) for _ in range(6)]
+    for client in clients:
+        client.connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
+        for _ in range(250):
+            client.send(f"{POINTS}/scroll", {}, [b"{}"])
+        client.wait_for_responses(250)
+    assert node.metric("quiver_request_memory_bytes") > (LIMIT_MIB << 20) / 8
+    time.sleep(2.5)
+    for client in clients:
+        client.connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1 << 20})
+        client.connection.increment_flow_control_window(1 << 30)
+        client.receive_until(lambda client=client: client.connection.open_outbound_streams == 0)
+        assert client.received_bytes > 250 * 40_000
+
+
+def mapped_file_mib(node):
+    """Returns the size of the blocks that the node has moved to files, which have no names."""
+    lines = pathlib.Path(f"/proc/{node.process.pid}/maps").read_text().splitlines()
+    ranges = [line.split()[0].split("-") for line in lines if line.endswith("(deleted)")]
+    return sum(int(end, 16) - int(first, 16) for first, end in ranges) >> 20
+
+
+@pytest.mark.parametrize("node", [{"SERVICE__MAX_REQUEST_SIZE_MB": "64"}], indirect=True)
+@pytest.mark.parametrize("is_grpc", [False, True])
+def test_the_declared_length_of_a_body_takes_no_disk_space(node, stack, is_grpc):
+    before, client = mapped_file_mib(node), Http2Client(stack, node.grpc_port if is_grpc else node.http_port)
+    for _ in range(5):
+        if is_grpc:
+            client.send("/qdrant.Points/Count", GRPC, [b"\0" + (60_000_000).to_bytes(4), FRAME, FRAME], is_complete=False)
+        else:
+            client.send(f"{POINTS}/count", {"content-length": "60000000"}, [FRAME, FRAME], is_complete=False)
+    eventually(lambda: node.metric("quiver_request_memory_bytes") >= 5 << 16)
+    assert mapped_file_mib(node) - before < 10
+
+
+def raw_frame(kind, stream, data):
+    return len(data).to_bytes(3) + bytes([kind, 0]) + stream.to_bytes(4) + data
+
+
+def test_requests_for_reflection_do_not_pile_up_behind_unread_responses(node, stack):
+    message = b"\x0a\xe8\x07" + b"h" * 1_000 + b"\x3a\x00"
+    requests, before = (b"\0" + len(message).to_bytes(4) + message) * 15, status_mib(node, "RssAnon")
+    for _ in range(5):
+        client = Http2Client(stack, node.grpc_port)
+        client.connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
+        for _ in range(4):
+            client.send("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", GRPC, [requests], is_complete=False)
+        client.wait_for_responses(4)
+        with contextlib.suppress(ConnectionError):
+            client.socket.sendall(b"".join(raw_frame(0, stream, requests) * 200 for stream in (1, 3, 5, 7)))
+    eventually(lambda: node.metric("quiver_request_memory_bytes") / 2**20 > status_mib(node, "RssAnon") - before - 10)
+
+
+@pytest.mark.parametrize("node", [{"SERVICE__MAX_CONNECTIONS": "1"}], indirect=True)
+def test_the_tiny_frames_of_a_waiting_call_do_not_keep_the_buffers_of_their_connection(node, stack):
+    assert pb.PointsStub(grpc_channel(stack, node)).Count(count_request(1), timeout=WAIT_S).result.count == 0
+    before, client = status_mib(node, "RssAnon"), Http2Client(stack, node.grpc_port)
+    client.send("/qdrant.Points/Count", GRPC, [], is_complete=False)
+    # Frames of an unknown type are ignored.
+    client.socket.sendall((raw_frame(0, 1, b"\0") + raw_frame(0xEE, 0, FRAME)) * 8_000)
+    assert status_mib(node, "RssAnon") - before < 20
 
 
 @pytest.mark.parametrize("node", [{"SERVICE__ENABLE_CORS": "true"}], indirect=True)

@@ -251,11 +251,13 @@ def test_many_small_unread_responses_are_dropped_and_other_clients_are_served(no
                 connection.send_headers(stream, [*headers.items(), ("content-type", "application/grpc")])
                 connection.send_data(stream, len(message).to_bytes(5) + message, end_stream=True)
             client.sendall(connection.data_to_send())
-            assert len(call(node, "POST", f"{POINTS}/scroll", {})["points"]) == 2
+            assert len(eventually(lambda: call(node, "POST", f"{POINTS}/scroll", {}))["points"]) == 2
             if number == 3:
                 # So far, the responses take too little memory to be dropped.
                 eventually(lambda: node.metric("quiver_request_memory_bytes") > 300 * 100_000)
-        eventually(lambda: node.metric('grpc_responses_total{endpoint="/qdrant.Collections/Get",status="0"}') == 5_000)
+        answered = 'grpc_responses_total{endpoint="/qdrant.Collections/Get",status="%d"}'
+        eventually(lambda: sum(node.metric(answered % code) or 0 for code in (0, 8)) == 5_000)
+        assert len(eventually(lambda: call(node, "POST", f"{POINTS}/scroll", {}))["points"]) == 2
 
 
 def test_groups_that_all_look_up_one_large_point(node):

@@ -1,4 +1,6 @@
-//! Reads the body of an HTTP/2 request while the request waits to be served. Its connection would otherwise buffer megabytes of it,
+//! Keeps the memory for the body of a request close to what has arrived and was charged.
+//!
+//! The body of an HTTP/2 request is read even while its handler does not want it. Its connection would otherwise buffer megabytes of it,
 //! and no request would be charged for them.
 
 use std::collections::VecDeque;
@@ -7,8 +9,45 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use hyper::body::{Body, Bytes, Frame};
+use quiver_runtime::task;
+use tokio::sync::mpsc;
 
 use crate::status::ApiError;
+
+/// Returns how much of the declared length of a body may be allocated once `arrived_bytes` of it are there.
+pub(crate) fn allocatable_bytes(arrived_bytes: usize) -> usize {
+    arrived_bytes.saturating_mul(4).max(128 << 10)
+}
+
+/// Copies the data of a frame that is going to be kept, because even one byte of it keeps the whole buffer of its connection alive.
+fn detached(frame: Frame<Bytes>) -> Frame<Bytes> {
+    frame.map_data(|data| Bytes::copy_from_slice(&data))
+}
+
+/// Reads a stream of requests as it arrives, although its handler stops whenever the client does not read the responses. The stream ends
+/// if the client gets too far ahead.
+pub(crate) fn read_ahead<B>(mut body: B) -> axum::body::Body
+where
+    B: Body<Data = Bytes, Error: Into<axum::BoxError> + Send> + Send + Unpin + 'static,
+{
+    const FRAMES_MAX: usize = 256;
+    let (sender, mut receiver) = mpsc::channel(FRAMES_MAX);
+    task::spawn(async move {
+        loop {
+            let frame = tokio::select! {
+                () = sender.closed() => return,
+                frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)) => frame,
+            };
+            let Some(frame) = frame else { return };
+            let (has_failed, data) =
+                (frame.is_err(), frame.map(|frame| detached(frame).into_data().unwrap_or_default()));
+            if sender.try_send(data).is_err() || has_failed {
+                return;
+            }
+        }
+    });
+    axum::body::Body::from_stream(futures::stream::poll_fn(move |context| receiver.poll_recv(context)))
+}
 
 /// Awaits `wait`, and charges the current request for what arrives of `body` in the meantime. `erase` gives a body its original type back.
 pub(crate) async fn charged_during<T, B: Body<Data = Bytes> + Default + Unpin>(
@@ -29,12 +68,12 @@ pub(crate) async fn charged_during<T, B: Body<Data = Bytes> + Default + Unpin>(
         };
         has_ended = !matches!(frame, Some(Ok(_)));
         let data_bytes = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
-        let bytes = (data_bytes + size_of_val(&frame)) as u64;
+        let bytes = (data_bytes + 2 * size_of_val(&frame)) as u64;
         reserved += bytes;
         if let Err(refusal) = account.reserve(bytes) {
             break Err(refusal.into());
         }
-        frames.push_back(frame);
+        frames.push_back(frame.map(|frame| frame.map(detached)));
     };
     // The handler charges the frames again when it reads them.
     account.release(reserved);

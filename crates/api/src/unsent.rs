@@ -17,16 +17,13 @@ use crate::connections::{ConnectionState, RESPONSE_BYTES, UnsentResponse};
 /// The connection gets copies of at most this size, so that it holds little of a response that is dropped.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// A connection that has more unsent data than this counts as one that does not read.
-const BEHIND_BYTES: u64 = 256 << 10;
 const NOT_READ: &str = "the response was not read in time";
 
 /// A response of which nothing was read for this long is dropped as soon as another request is refused for lack of memory.
 const STALL_MAX: Duration = Duration::from_secs(30);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the body with its memory charged for as long as the process holds it. It is dropped at once if unread responses take too much
-/// memory, and its own connection is one of those that do not read. `encoder_bytes` is the memory of what will compress it.
+/// Returns the body with its memory charged for as long as the process holds it. `encoder_bytes` is the memory of what will compress it.
 pub(crate) fn charged(
     body: Body,
     encoder_bytes: u64,
@@ -34,11 +31,7 @@ pub(crate) fn charged(
     connection: Option<Arc<ConnectionState>>,
 ) -> Body {
     let budget = Arc::clone(account.budget());
-    let is_congested = budget.is_congested();
-    if is_congested && connection.as_ref().is_some_and(|one| one.unsent_bytes() > BEHIND_BYTES) {
-        return Body::from_stream(futures::stream::iter([Err::<Bytes, _>(NOT_READ)]));
-    }
-    let (bytes, body) = match account.is_small() && !is_congested {
+    let (bytes, body) = match account.is_small() {
         true => (account.bytes(), body),
         false => (account.bytes().min(PIECE_BYTES as u64), Body::new(Unsent::new(body, account))),
     };

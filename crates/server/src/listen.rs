@@ -127,6 +127,13 @@ impl Connection {
         self.rest_buffer.iter_mut().for_each(RestBuffer::end_head);
     }
 
+    fn record_sent(&self, written: Poll<io::Result<usize>>, cx: &Context<'_>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.state.record_sent(bytes);
+        }
+        self.unless_closed(written, cx)
+    }
+
     /// Fails a blocked write if the connection must close. While writes are blocked, hyper may not read, so no read would notice that.
     fn unless_closed<T>(&self, written: Poll<io::Result<T>>, cx: &Context<'_>) -> Poll<io::Result<T>> {
         match written {
@@ -171,7 +178,7 @@ impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.record_write();
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.unless_closed(written, cx)
+        self.record_sent(written, cx)
     }
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
@@ -194,7 +201,7 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         self.record_write();
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.unless_closed(written, cx)
+        self.record_sent(written, cx)
     }
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()

@@ -1,4 +1,4 @@
-//! Estimates the memory that each connection holds between calls, and closes HTTP/2 connections when the node lacks memory.
+//! Estimates the memory that each connection holds between calls, and closes connections when the node lacks memory.
 //!
 //! A connection holds the responses that its client has not read. An HTTP/2 connection also keeps room for streams that have ended.
 
@@ -16,9 +16,14 @@ use super::{ConnectionLimit, ConnectionState, STREAMS_MAX};
 const KEPT_STREAM_BYTES: u64 = 1_536;
 /// What a connection holds for each unsent response besides its body, such as its task and its headers.
 pub(crate) const RESPONSE_BYTES: u64 = 8 << 10;
-/// A connection counts as active for this long after a request has arrived, unless it had [`UNREAD_COUNT`] unsent responses then.
-const ACTIVE_MS: u64 = 1_000;
+/// A write of this size shows that the client is reading. Pings and headers are shorter.
+const PROGRESS_BYTES: usize = 1 << 10;
+/// A new request shows that the client is using the connection, unless it has left this many responses unread.
 const UNREAD_COUNT: u64 = 32;
+/// A connection may be closed after it has been unused for this long, if the node refuses requests or writes.
+const UNUSED_IF_REFUSING: Duration = Duration::from_secs(2);
+/// The same, if unread responses only take much memory.
+const UNUSED_IF_CONGESTED: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What one connection holds.
@@ -27,9 +32,10 @@ pub(super) struct Held {
     /// The memory of the bodies of its unsent responses, and their number.
     unsent_bytes: AtomicU64,
     unsent_count: AtomicU64,
-    /// The number of HTTP/2 streams that it has carried, and when one last counted as activity.
+    /// The number of HTTP/2 streams that it has carried.
     stream_count: AtomicU64,
-    active_ms: AtomicU64,
+    /// When its client last used it, in milliseconds after it was opened.
+    used_ms: AtomicU64,
     /// Whether it must close for lack of memory, even with calls in flight.
     is_shed: AtomicBool,
 }
@@ -41,10 +47,10 @@ impl Held {
 
     /// Returns what closing the connection may free. It is not known how many of its streams were open at once.
     fn bytes(&self) -> u64 {
-        let streams = self.stream_count.load(Relaxed).min(STREAMS_MAX.into());
-        if streams == 0 || self.is_shed() {
+        if self.is_shed() {
             return 0;
         }
+        let streams = self.stream_count.load(Relaxed).min(STREAMS_MAX.into());
         streams * KEPT_STREAM_BYTES + self.unsent_bytes.load(Relaxed) + self.unsent_count.load(Relaxed) * RESPONSE_BYTES
     }
 }
@@ -67,7 +73,7 @@ impl ConnectionState {
     pub(crate) fn begin_stream(&self, now: Instant) {
         self.held.stream_count.fetch_add(1, Relaxed);
         if self.held.unsent_count.load(Relaxed) < UNREAD_COUNT {
-            self.held.active_ms.store(self.milliseconds_at(now), Relaxed);
+            self.held.used_ms.store(self.milliseconds_at(now), Relaxed);
         }
     }
 
@@ -78,42 +84,52 @@ impl ConnectionState {
         UnsentResponse { connection: self, bytes }
     }
 
-    /// Returns the memory of the bodies of its unsent responses.
-    pub(crate) fn unsent_bytes(&self) -> u64 {
-        self.held.unsent_bytes.load(Relaxed)
+    /// Records that the write which was [last begun](ConnectionState::record_write) has sent this much.
+    pub fn record_sent(&self, bytes: usize) {
+        if bytes >= PROGRESS_BYTES {
+            self.held.used_ms.store(self.written_ms.load(Relaxed), Relaxed);
+        }
     }
 
-    /// Returns whether its client is using it. A client with only a few unsent responses is probably downloading them.
-    fn is_active(&self) -> bool {
-        self.has_calls()
-            || (1..UNREAD_COUNT).contains(&self.held.unsent_count.load(Relaxed))
-            || self.milliseconds_at(Instant::now()) < self.held.active_ms.load(Relaxed) + ACTIVE_MS
+    /// Returns for how long its client has neither had a call in flight nor read a response.
+    fn unused_time(&self) -> Duration {
+        let used = Duration::from_millis(self.held.used_ms.load(Relaxed));
+        if self.has_calls() { Duration::ZERO } else { self.opened.elapsed().saturating_sub(used) }
     }
 }
 
 /// Closes connections of the listeners whenever the node lacks memory, for as long as the process runs.
 pub async fn close_when_short(listeners: Vec<Arc<ConnectionLimit>>, memory: Arc<Memory>) {
+    let budget = memory.budget();
     loop {
+        let refusal_count = budget.refusal_count();
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if memory.is_short() || memory.budget().is_congested() {
-            shed(&listeners.iter().flat_map(|listener| listener.all.open()).collect::<Vec<_>>(), &memory);
-        }
+        let unused_min = if memory.used_bytes() >= memory.exhausted_bytes() {
+            Duration::ZERO
+        } else if memory.is_short() || (budget.is_congested() && budget.refusal_count() > refusal_count) {
+            UNUSED_IF_REFUSING
+        } else if budget.is_congested() {
+            UNUSED_IF_CONGESTED
+        } else {
+            continue;
+        };
+        let connections: Vec<_> = listeners.iter().flat_map(|listener| listener.all.open()).collect();
+        shed(&connections, unused_min, memory.limit_bytes() / 16);
     }
 }
 
-/// Closes the connections that hold the most memory, until all together hold a sixteenth of the limit. Active ones come last, and only if the
-/// process is about to be killed.
-fn shed(connections: &[Arc<ConnectionState>], memory: &Memory) {
-    let weighed = connections.iter().map(|one| (one.is_active(), one.held.bytes(), one));
+/// Closes connections that have been unused for `unused_min`, until all together hold `bytes_max`. Those that hold the most go first, and
+/// those that are in use go last.
+fn shed(connections: &[Arc<ConnectionState>], unused_min: Duration, bytes_max: u64) {
+    let weighed = connections.iter().map(|one| (one.unused_time(), one.held.bytes(), one));
     let mut holding: Vec<_> = weighed.filter(|(_, bytes, _)| *bytes > 0).collect();
     let mut held_bytes: u64 = holding.iter().map(|(_, bytes, _)| bytes).sum();
     let mean_bytes = held_bytes / holding.len().max(1) as u64;
-    let is_exhausted = memory.used_bytes() >= memory.exhausted_bytes();
-    holding.retain(|(is_active, bytes, _)| *bytes >= mean_bytes / 2 && (is_exhausted || !is_active));
-    holding.sort_by_key(|(is_active, bytes, _)| (*is_active, Reverse(*bytes)));
+    holding.retain(|(unused, bytes, _)| *unused >= unused_min && *bytes >= mean_bytes / 2);
+    holding.sort_by_key(|(unused, bytes, _)| (*unused < UNUSED_IF_REFUSING, Reverse(*bytes)));
     let mut count = 0;
     for (_, bytes, connection) in holding {
-        if held_bytes <= memory.limit_bytes() / 16 {
+        if held_bytes <= bytes_max {
             break;
         }
         connection.held.is_shed.store(true, Relaxed);
@@ -121,6 +137,6 @@ fn shed(connections: &[Arc<ConnectionState>], memory: &Memory) {
         (held_bytes, count) = (held_bytes - bytes, count + 1);
     }
     if count > 0 {
-        tracing::warn!(count, "memory is short, so the HTTP/2 connections that hold the most of it were closed");
+        tracing::warn!(count, "connections were closed because they held memory that the node needs");
     }
 }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
+use hyper::body::{Body as HttpBody, Bytes, Frame};
 use quiver_core::memory::RequestMemory;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::held_back::HeldBack;
 use super::status::grpc_status;
 use crate::status::ApiError;
 
@@ -22,11 +23,17 @@ pub(super) struct LimitedBody {
     idle_max: Duration,
     /// Runs while the next part is waited for.
     idle: Option<Pin<Box<Sleep>>>,
+    held_back: HeldBack,
 }
 
 impl LimitedBody {
-    pub(super) fn new(body: Body, memory: Arc<RequestMemory>, idle_max: Duration) -> LimitedBody {
-        LimitedBody { body, memory, idle_max, idle: None }
+    pub(super) fn new(
+        body: Body,
+        memory: Arc<RequestMemory>,
+        idle_max: Duration,
+        message_bytes_max: usize,
+    ) -> LimitedBody {
+        LimitedBody { body, memory, idle_max, idle: None, held_back: HeldBack::new(message_bytes_max) }
     }
 }
 
@@ -35,12 +42,15 @@ impl HttpBody for LimitedBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let LimitedBody { body, memory, idle_max, idle } = &mut *self;
+        let LimitedBody { body, memory, idle_max, idle, held_back } = &mut *self;
         if let Poll::Ready(frame) = Pin::new(body).poll_frame(context) {
             *idle = None;
             let bytes = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
             return Poll::Ready(match memory.add_body(bytes) {
-                Ok(()) => frame,
+                Ok(()) if frame.is_none() && !held_back.is_empty() => {
+                    Some(Err(Status::internal("the request ended in the middle of a message")))
+                }
+                Ok(()) => frame.map(|frame| frame.map(|frame| frame.map_data(|data| held_back.pass(data)))),
                 Err(refusal) => Some(Err(grpc_status(refusal.into()))),
             });
         }
@@ -50,11 +60,7 @@ impl HttpBody for LimitedBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.held_back.is_empty() && self.body.is_end_stream()
     }
 }
 
@@ -74,7 +80,7 @@ mod tests {
         let parts = stream::iter([Ok::<_, io::Error>("first")]).chain(stream::pending());
         let body = Body::new(axum::body::Body::from_stream(parts));
         let memory = Arc::new(Arc::new(Memory::unlimited()).request());
-        let mut timed = LimitedBody::new(body, memory, Duration::from_millis(10));
+        let mut timed = LimitedBody::new(body, memory, Duration::from_millis(10), 0);
         let first = poll_fn(|context| Pin::new(&mut timed).poll_frame(context)).await.unwrap().unwrap();
         assert_eq!(first.into_data().unwrap(), "first");
         let error = poll_fn(|context| Pin::new(&mut timed).poll_frame(context)).await.unwrap().unwrap_err();
@@ -88,7 +94,7 @@ mod tests {
         assert!(other.add(3 << 20));
         for (mib, code) in [(2, Code::ResourceExhausted), (5, Code::InvalidArgument)] {
             let body = Body::new(axum::body::Body::from(vec![0_u8; mib << 20]));
-            let mut large = LimitedBody::new(body, Arc::new(memory.request()), Duration::MAX);
+            let mut large = LimitedBody::new(body, Arc::new(memory.request()), Duration::MAX, 0);
             let error = poll_fn(|context| Pin::new(&mut large).poll_frame(context)).await.unwrap().unwrap_err();
             assert_eq!((error.code(), error.metadata().contains_key("retry-after")), (code, mib == 2));
         }

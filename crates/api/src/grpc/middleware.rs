@@ -52,6 +52,7 @@ struct State {
     keyless_budget: Arc<Budget>,
     methods: HashMap<&'static str, Need>,
     idle_max: Duration,
+    message_bytes_max: usize,
     responses: Responses,
 }
 
@@ -62,11 +63,20 @@ impl Middleware {
         service: Service,
         keys: Keys,
         refuses_unknown_fields: bool,
-        idle_max: Duration,
+        (idle_max, message_bytes_max): (Duration, usize),
         responses: Responses,
     ) -> Middleware {
         let (keyless_budget, methods) = (Arc::new(Budget::new(KEYLESS_BYTES)), methods());
-        let state = State { keys, refuses_unknown_fields, service, keyless_budget, methods, idle_max, responses };
+        let state = State {
+            keys,
+            refuses_unknown_fields,
+            service,
+            keyless_budget,
+            methods,
+            idle_max,
+            message_bytes_max,
+            responses,
+        };
         Middleware { routes, state: Arc::new(state) }
     }
 
@@ -136,8 +146,11 @@ impl Middleware {
         if let Err(refused) = memory.add_body(0) {
             return refusal(refused.into());
         }
-        let body = LimitedBody::new(body, Arc::clone(&memory), self.state.idle_max);
-        let request = Request::from_parts(parts, Body::new(body));
+        let body = LimitedBody::new(body, Arc::clone(&memory), self.state.idle_max, self.state.message_bytes_max);
+        // Only reflection takes a stream of requests.
+        let is_stream = method.starts_with("/grpc.reflection.");
+        let body = if is_stream { Body::new(early_body::read_ahead(body)) } else { Body::new(body) };
+        let request = Request::from_parts(parts, body);
         // Anyone may call a health check, and must not be able to fill the node's list of warnings with it.
         let checked = (need != Need::Nothing).then_some(method);
         let unknown_fields = unknown_fields::Check::new(checked, self.state.refuses_unknown_fields);
@@ -258,7 +271,14 @@ mod tests {
             settings.node.memory = Arc::new(memory);
             let service = Service::open(settings).await.unwrap();
             let server = Server::builder().serve_with_incoming_shutdown(
-                Middleware::new(routes, service, keys, false, Duration::from_secs(60), Responses::default()),
+                Middleware::new(
+                    routes,
+                    service,
+                    keys,
+                    false,
+                    (Duration::from_secs(60), usize::MAX),
+                    Responses::default(),
+                ),
                 TcpIncoming::from(listener),
                 async { drop(stopped.await) },
             );

@@ -19,6 +19,7 @@ mod formula;
 pub mod fuzzing;
 mod health_check;
 mod levels;
+mod held_back;
 mod limited_body;
 mod methods;
 mod middleware;
@@ -150,7 +151,8 @@ where
             health.clear_service_status(name).await;
         }
     };
-    let server = Middleware::new(routes, service, keys, refuses_unknown_fields, request_timeout, responses);
+    let server =
+        Middleware::new(routes, service, keys, refuses_unknown_fields, (request_timeout, message_bytes_max), responses);
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

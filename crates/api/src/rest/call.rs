@@ -24,6 +24,7 @@ use super::envelope::{Envelope, answer_with_plan};
 use super::schemas::{any_of, schema};
 use super::unknown_fields::{self, Kind, UnknownField};
 use crate::checks::{self, At, Checked, ValidationErrors};
+use crate::early_body::allocatable_bytes;
 use crate::plan::{self, PlanOut};
 use crate::reserved_key;
 use crate::status::ApiError;
@@ -420,7 +421,7 @@ async fn read(
         return Err(too_large());
     }
     let read = async {
-        let mut bytes = Vec::with_capacity(declared.min(bytes_max));
+        let mut bytes = Vec::new();
         let (mut length, mut refusal) = (0_usize, None);
         let mut frames = body.into_data_stream();
         while let Some(frame) = frames.next().await {
@@ -436,6 +437,9 @@ async fn read(
                 bytes = Vec::new();
                 memory.release();
             } else {
+                if (bytes.capacity() + 1..=declared).contains(&length) {
+                    bytes.reserve_exact(declared.min(allocatable_bytes(length)) - bytes.len());
+                }
                 bytes.extend_from_slice(&frame);
             }
         }
