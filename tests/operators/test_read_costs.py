@@ -79,9 +79,12 @@ def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshol
         assert_few_reads_with_threshold(node, limit=300, filter={"must": condition})
 
 
-def test_a_score_threshold_saves_reads_if_the_lengths_of_vectors_vary(site):
+@pytest.mark.parametrize("has_outlier", [False, True])
+def test_a_score_threshold_saves_reads_if_the_lengths_of_vectors_vary(site, has_outlier):
     rng = np.random.default_rng(2)
-    node = create(site, rows := rng.standard_normal((COUNT, 64)) * rng.lognormal(0, 0.9, (COUNT, 1)), "Dot")
+    rows = rng.standard_normal((COUNT, 64)) * rng.lognormal(0, 0.9 * (not has_outlier), (COUNT, 1))
+    rows[7] *= 100 if has_outlier else 1
+    node = create(site, rows, "Dot")
     for query in rng.standard_normal((20, 64)):
         best = np.argsort(-rows @ query)[:21]
         body = {"query": query.tolist(), "limit": 10_000, "score_threshold": np.mean(rows[best[19:]] @ query)}
@@ -469,6 +472,16 @@ def test_the_hits_that_groups_search_for_do_not_follow_the_length_of_documents(s
     response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S)
     assert ids_of(response.json()["result"]["groups"]) == [[n, n + 1, n + 2] for n in range(0, 5_000, 500)]
     assert sum(map(int, re.findall(r'"limit":(\d+)', response.text))) < 1_000
+
+
+@pytest.mark.parametrize(("is_exact", "searches_max"), [(False, 20), (True, 6)])
+def test_many_long_documents_do_not_take_one_search_each(site, is_exact, searches_max):
+    config = {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: [n], lambda n: n // 100, 6_000)
+    body = {"query": [0], "group_by": "indexed", "limit": 50, "params": {"exact": is_exact}}
+    response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S)
+    assert ids_of(response.json()["result"]["groups"]) == [[n, n + 1, n + 2] for n in range(0, 5_000, 100)]
+    assert 0 < response.text.count('"limit":') <= searches_max
 
 
 def test_groups_are_ordered_although_the_first_search_misses_the_best_one(site):

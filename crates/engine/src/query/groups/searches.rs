@@ -14,8 +14,8 @@ const HITS_MIN: usize = 64;
 /// Without an index of the field, a filter that leaves out the known groups may have to read all payloads. So the limit first grows up to
 /// this many hits, for as long as that finds new groups.
 const HITS_UNFILTERED_MAX: usize = 4_096;
-/// After this many filtered searches, the limit always grows, because each of them also has to evaluate its filter.
-const SHORT_SEARCHES_MAX: usize = 128;
+/// After this many filtered searches, the limit always grows, because even a short search may have to scan its shards.
+const SHORT_SEARCHES_MAX: usize = 12;
 
 /// The searches of one query.
 struct Searches<'a> {
@@ -30,8 +30,9 @@ struct Searches<'a> {
 
 pub(super) async fn groups(query: Query<'_>) -> Result<Vec<HitsOfGroup>, Error> {
     let Query { route, root, grouping, .. } = query;
-    let (unfiltered_max, short_count) =
-        if is_indexed(route, &grouping.path) { (0, SHORT_SEARCHES_MAX) } else { (HITS_UNFILTERED_MAX, 0) };
+    let is_indexed = is_indexed(route, &grouping.path);
+    let unfiltered_max = if is_indexed { 0 } else { HITS_UNFILTERED_MAX };
+    let short_count = if is_indexed && !root.core.options.exact { SHORT_SEARCHES_MAX } else { 0 };
     let mut searches = Searches { query, limit: grouping.hit_count().max(HITS_MIN), short_count, has_tied: false };
     let mut known_count = None;
     let mut groups = loop {

@@ -138,7 +138,7 @@ impl Rescored {
         /// A candidate is ruled out by a threshold if its estimate is this many standard deviations beyond it.
         const DEVIATIONS: f32 = 3.5;
         let Some(first) = self.margin_min.filter(|_| self.errors.count() >= ERRORS_MIN) else { return f32::INFINITY };
-        let share = if deviation > 0.0 { (2.0 * deviation / self.deviation_max).min(1.0) } else { 1.0 };
+        let share = if deviation > 0.0 { (2.0 * deviation / self.deviation_max.max(first)).min(1.0) } else { 1.0 };
         (share * margin.max(DEVIATIONS * first)).max(DEVIATIONS * deviation)
     }
 }
