@@ -24,7 +24,9 @@ pub(crate) fn is_large() -> bool {
 /// repeated IDs can make many times as large as the points.
 pub(crate) fn to_json(response: &impl Serialize) -> serde_json::Result<Vec<u8>> {
     if !is_large() {
-        return serde_json::to_vec(response);
+        // Growing the text from nothing would copy it several times.
+        let mut text = Vec::with_capacity(response_bytes_so_far().clamp(128, 8 << 10));
+        return serde_json::to_writer(&mut text, response).map(|()| text);
     }
     let mut text = CheckedText(Vec::new());
     off_worker(|| serde_json::to_writer(&mut text, response)).map(|()| text.0)
