@@ -1,6 +1,8 @@
 """Many connections do not take a node over its memory limit, although each of them holds little."""
 
 import contextlib
+import gzip
+import http.client
 import json
 import pathlib
 import random
@@ -50,7 +52,7 @@ class Http2Client:
 
     def __init__(self, stack, port):
         self.socket = stack.enter_context(socket.create_connection(("127.0.0.1", port), WAIT_S))
-        self.connection, self.responses, self.received_bytes = h2.connection.H2Connection(), {}, 0
+        self.connection, self.responses, self.received = h2.connection.H2Connection(), {}, bytearray()
         self.connection.initiate_connection()
         self.receive_until(lambda: self.connection.outbound_flow_control_window > 1_000_000)
 
@@ -58,8 +60,8 @@ class Http2Client:
         self.socket.sendall(self.connection.data_to_send())
         while not condition():
             assert (data := self.socket.recv(1 << 20))
-            self.received_bytes += len(data)
             for event in self.connection.receive_data(data):
+                self.received += event.data if isinstance(event, h2.events.DataReceived) else b""
                 if isinstance(event, h2.events.ResponseReceived | h2.events.StreamReset):
                     self.responses.setdefault(event.stream_id, dict(getattr(event, "headers", [])))
 
@@ -255,7 +257,7 @@ def test_clients_that_read_late_get_all_responses_while_memory_is_free(node, sta
         client.connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1 << 20})
         client.connection.increment_flow_control_window(1 << 30)
         client.receive_until(lambda client=client: client.connection.open_outbound_streams == 0)
-        assert client.received_bytes > 250 * 40_000
+        assert len(client.received) > 250 * 40_000
 
 
 def mapped_file_mib(node):
@@ -294,6 +296,43 @@ def test_requests_for_reflection_do_not_pile_up_behind_unread_responses(node, st
         with contextlib.suppress(ConnectionError):
             client.socket.sendall(b"".join(raw_frame(0, stream, requests) * 200 for stream in (1, 3, 5, 7)))
     eventually(lambda: node.metric("quiver_request_memory_bytes") / 2**20 > status_mib(node, "RssAnon") - before - 10)
+
+
+def test_reflection_answers_all_requests_that_arrive_at_once(node, stack):
+    client = Http2Client(stack, node.grpc_port)
+    client.connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1 << 24})
+    client.connection.increment_flow_control_window(1 << 24)
+    client.send("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", GRPC, [b"\0\0\0\0\x02\x3a\x00"] * 1_000)
+    client.receive_until(lambda: client.connection.open_outbound_streams == 0)
+    assert client.received.count(b"qdrant.Points") == 1_000
+
+
+def test_an_unread_compressed_response_is_charged_with_its_uncompressed_size(node, stack):
+    node.write("c", [1], payload={"text": "x" * 3_000_000})
+    message, client = gzip.compress(pb.ScrollPoints(collection_name="c").SerializeToString()), Http2Client(stack, node.grpc_port)
+    client.connection.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
+    headers = GRPC | {"grpc-encoding": "gzip", "grpc-accept-encoding": "gzip"}
+    client.send("/qdrant.Points/Scroll", headers, [b"\1" + len(message).to_bytes(4) + message])
+    client.wait_for_responses(1)
+    # The message is compressed after the headers have been sent.
+    time.sleep(1)
+    assert node.metric("quiver_request_memory_bytes") > 2_900_000
+
+
+def test_downloads_of_a_snapshot_are_charged(node, stack):
+    node.write("c", [1], payload={"text": random.Random(0).randbytes(2_000_000).hex()})
+    name, client = call(node, "POST", "/collections/c/snapshots")["name"], Http2Client(stack, node.http_port)
+    for _ in range(150):
+        client.send(f"/collections/c/snapshots/{name}", {":method": "GET"}, [b""])
+    assert {response[b":status"] for response in client.wait_for_responses(150)} == {b"200", b"429"}
+
+
+def test_an_upload_without_its_boundary_is_rejected_early(node, stack):
+    client = stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port), 10))
+    head = "Host: x\r\nContent-Type: multipart/form-data; boundary=absent\r\nContent-Length: 1000000000"
+    client.sendall(f"POST /collections/c/snapshots/upload HTTP/1.1\r\n{head}\r\n\r\n".encode() + bytes(1_000_000))
+    (response := http.client.HTTPResponse(client)).begin()
+    assert response.status == 400 and b"check the boundary" in response.read()
 
 
 @pytest.mark.parametrize("node", [{"SERVICE__MAX_CONNECTIONS": "1"}], indirect=True)

@@ -1,6 +1,6 @@
 //! Keeps the memory for the body of a request close to what has arrived and was charged.
 //!
-//! The body of an HTTP/2 request is read even while its handler does not want it. Its connection would otherwise buffer megabytes of it,
+//! The body of an HTTP/2 request is read while the request waits to be served. Its connection would otherwise buffer megabytes of it,
 //! and no request would be charged for them.
 
 use std::collections::VecDeque;
@@ -9,8 +9,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use hyper::body::{Body, Bytes, Frame};
-use quiver_runtime::task;
-use tokio::sync::mpsc;
 
 use crate::status::ApiError;
 
@@ -22,31 +20,6 @@ pub(crate) fn allocatable_bytes(arrived_bytes: usize) -> usize {
 /// Copies the data of a frame that is going to be kept, because even one byte of it keeps the whole buffer of its connection alive.
 fn detached(frame: Frame<Bytes>) -> Frame<Bytes> {
     frame.map_data(|data| Bytes::copy_from_slice(&data))
-}
-
-/// Reads a stream of requests as it arrives, although its handler stops whenever the client does not read the responses. The stream ends
-/// if the client gets too far ahead.
-pub(crate) fn read_ahead<B>(mut body: B) -> axum::body::Body
-where
-    B: Body<Data = Bytes, Error: Into<axum::BoxError> + Send> + Send + Unpin + 'static,
-{
-    const FRAMES_MAX: usize = 256;
-    let (sender, mut receiver) = mpsc::channel(FRAMES_MAX);
-    task::spawn(async move {
-        loop {
-            let frame = tokio::select! {
-                () = sender.closed() => return,
-                frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)) => frame,
-            };
-            let Some(frame) = frame else { return };
-            let (has_failed, data) =
-                (frame.is_err(), frame.map(|frame| detached(frame).into_data().unwrap_or_default()));
-            if sender.try_send(data).is_err() || has_failed {
-                return;
-            }
-        }
-    });
-    axum::body::Body::from_stream(futures::stream::poll_fn(move |context| receiver.poll_recv(context)))
 }
 
 /// Awaits `wait`, and charges the current request for what arrives of `body` in the meantime. `erase` gives a body its original type back.

@@ -114,13 +114,14 @@ pub(crate) fn in_parts(
     store: Arc<dyn ObjectStore>,
     path: Path,
     size: u64,
+    parts_at_once: usize,
 ) -> BoxStream<'static, object_store::Result<Vec<u8>>> {
     let part = move |start: u64| {
         let (store, path) = (Arc::clone(&store), path.clone());
         async move { store.get_range(&path, start..size.min(start + FETCHED_BYTES)).await.map(Vec::from) }
     };
     let starts = (0..size).step_by(FETCHED_BYTES as usize);
-    futures::stream::iter(starts).map(part).buffered(FETCHED_AT_ONCE_MAX).boxed()
+    futures::stream::iter(starts).map(part).buffered(parts_at_once).boxed()
 }
 
 /// Joins and splits chunks to the sizes of an upload's parts.

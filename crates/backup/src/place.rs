@@ -12,12 +12,13 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use parking_lot::Mutex;
+use quiver_core::memory::RequestMemory;
 use quiver_runtime::task;
 use tokio_util::io::ReaderStream;
 
-use crate::S3Settings;
 use crate::download::{Chunks, Digest};
-use crate::objects::{CHUNK_BYTES, PartSize, found, in_parts, upload};
+use crate::objects::{CHUNK_BYTES, FETCHED_AT_ONCE_MAX, FETCHED_BYTES, PartSize, found, in_parts, upload};
+use crate::{EngineError, S3Settings};
 
 /// A directory or a bucket, or a part of one.
 #[derive(Clone)]
@@ -99,8 +100,29 @@ impl Place {
 
     /// Returns the data of an object of this size. An open file can be read to its end even if it is deleted.
     pub(crate) async fn read(&self, key: Path, size: u64) -> io::Result<Chunks> {
+        self.read_in_parts(key, size, FETCHED_AT_ONCE_MAX).await
+    }
+
+    /// Charges a request for the buffers of a read, and returns how many parts of an object there is room to fetch at once.
+    pub(crate) fn reserve_read(&self, memory: &RequestMemory) -> Result<usize, EngineError> {
+        // A body is charged three times its size. So many copies of each chunk of a file exist at once.
+        let reserve = |parts: usize| {
+            memory.release();
+            let bytes = match self {
+                Place::Directory(_) => CHUNK_BYTES,
+                Place::Bucket(_) => (parts + 1) * FETCHED_BYTES as usize / 3,
+            };
+            memory.add_body(bytes).map(|()| parts)
+        };
+        Ok(reserve(FETCHED_AT_ONCE_MAX).or_else(|_| reserve(1))?)
+    }
+
+    /// Like [`Place::read`], with a limit for the parts of an object in a bucket that are fetched at once.
+    pub(crate) async fn read_in_parts(&self, key: Path, size: u64, parts_at_once: usize) -> io::Result<Chunks> {
         Ok(match self {
-            Place::Bucket(store) => in_parts(Arc::clone(store), key, size).map_err(io::Error::other).boxed(),
+            Place::Bucket(store) => {
+                in_parts(Arc::clone(store), key, size, parts_at_once).map_err(io::Error::other).boxed()
+            }
             Place::Directory(path) => {
                 let path = path.join(key.as_ref());
                 let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));

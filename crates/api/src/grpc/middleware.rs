@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use super::limited_body::LimitedBody;
 use super::methods::methods;
 use super::request_check::RequestCheck;
+use super::request_stream;
 use super::status::grpc_status;
 use super::unknown_fields;
 use crate::auth::{self, Keys};
@@ -119,6 +120,10 @@ impl Middleware {
         if code != Code::Ok {
             return response;
         }
+        if response.headers().contains_key("grpc-encoding") {
+            // The encoder keeps the uncompressed message until all has been sent. It is too late to refuse that.
+            let _ = account.reserve(account.run(quiver_meter::measured_bytes));
+        }
         // Responses that are not read, or that never end, must not crowd out health checks.
         let account = if need == Need::Nothing { memory.budget().open() } else { account };
         response.map(|body| Body::new(unsent::charged(axum::body::Body::new(body), 0, account, connection)))
@@ -147,9 +152,11 @@ impl Middleware {
             return refusal(refused.into());
         }
         let body = LimitedBody::new(body, Arc::clone(&memory), self.state.idle_max, self.state.message_bytes_max);
-        // Only reflection takes a stream of requests.
-        let is_stream = method.starts_with("/grpc.reflection.");
-        let body = if is_stream { Body::new(early_body::read_ahead(body)) } else { Body::new(body) };
+        let failure = method.starts_with("/grpc.reflection.").then(request_stream::Failure::default);
+        let body = match &failure {
+            Some(failure) => request_stream::read_ahead(body, Arc::clone(&memory), failure.clone()),
+            None => Body::new(body),
+        };
         let request = Request::from_parts(parts, body);
         // Anyone may call a health check, and must not be able to fill the node's list of warnings with it.
         let checked = (need != Need::Nothing).then_some(method);
@@ -160,7 +167,10 @@ impl Middleware {
         check.unknown_fields.warn(&self.state.service);
         match outcome {
             Ok(Ok(response)) if large_responses::is_large() => response.map(|body| Body::new(LargeBody(body))),
-            Ok(Ok(response)) => response,
+            Ok(Ok(response)) => match failure {
+                Some(failure) => response.map(|body| Body::new(request_stream::Responses(body, failure))),
+                None => response,
+            },
             Ok(Err(never)) => match never {},
             Err(_) => refusal(panicked(method)),
         }

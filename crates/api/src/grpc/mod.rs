@@ -28,6 +28,7 @@ mod points;
 mod quantization;
 mod query;
 mod request_check;
+mod request_stream;
 mod shard_key;
 mod shards;
 mod snapshots;

@@ -18,6 +18,7 @@ mod console;
 mod counts;
 mod cross_origin;
 mod envelope;
+mod form;
 mod exposition;
 mod fields;
 mod filter;

@@ -1,6 +1,5 @@
 //! Partial snapshots of shards (docs/snapshots.md, "Update a copy with partial snapshots").
 
-use axum::extract::Multipart;
 use axum::extract::multipart::MultipartRejection;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
@@ -10,6 +9,7 @@ use serde::Deserialize;
 
 use super::call::{BodyCall, Call};
 use super::envelope::{Answer, Envelope, accepted, answer, success};
+use super::form::Form;
 use super::snapshots::{check_checksum, receive, streamed};
 use crate::snapshots::run;
 
@@ -28,7 +28,7 @@ pub(super) async fn create(BodyCall { call, body }: BodyCall<OfShard, ShardManif
     Ok(made.map_or_else(|| StatusCode::NOT_MODIFIED.into_response(), streamed))
 }
 
-pub(super) async fn recover(call: Call<OfShard>, form: Result<Multipart, MultipartRejection>) -> Answer {
+pub(super) async fn recover(call: Call<OfShard>, form: Result<Form, MultipartRejection>) -> Answer {
     let checksum = call.params.checksum.clone();
     check_checksum("query parameters", checksum.as_deref())?;
     let (service, (collection, shard)) = (call.service.clone(), call.path.clone());

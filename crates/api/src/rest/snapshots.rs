@@ -1,7 +1,6 @@
 //! Snapshots of collections, shards and the node (docs/protocol.md, "Snapshots").
 
 use axum::body::Body;
-use axum::extract::Multipart;
 use axum::extract::multipart::{MultipartError, MultipartRejection};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::call::{BodyCall, Call, Priority};
 use super::envelope::{Answer, accepted, success};
+use super::form::{Form, UNPARSED_BYTES_MAX};
 use super::reads::from_body;
 use crate::checks::{self, At};
 use crate::snapshots::{self, missing, run};
@@ -168,7 +168,7 @@ pub(super) async fn recover(BodyCall { call, body }: BodyCall<Named, Recover>) -
     recover_from(&call, target, source, body.checksum).await
 }
 
-pub(super) async fn upload(call: Call<Named>, form: Result<Multipart, MultipartRejection>) -> Answer {
+pub(super) async fn upload(call: Call<Named>, form: Result<Form, MultipartRejection>) -> Answer {
     check_checksum("query parameters", call.params.checksum.as_deref())?;
     let target = target(&call.service, &call.path).await?;
     let source = receive(&call, form).await?;
@@ -179,13 +179,18 @@ pub(super) async fn upload(call: Call<Named>, form: Result<Multipart, MultipartR
 /// access.
 pub(super) async fn receive<P>(
     call: &Call<P>,
-    form: Result<Multipart, MultipartRejection>,
+    form: Result<Form, MultipartRejection>,
 ) -> Result<SnapshotSource, ApiError> {
     let format_error = |what: String| ApiError::malformed(format_args!("Format error in multipart body: {what}"));
-    let malformed = |error: MultipartError| format_error(error.body_text());
-    let mut form = form.map_err(|rejection| {
+    let Form { parts: mut form, unparsed } = form.map_err(|rejection| {
         format_error(format!("{}; send a form, as curl does with -F snapshot=@FILE", rejection.body_text()))
     })?;
+    let malformed = |error: MultipartError| match unparsed.is_too_long() {
+        true => format_error("no field begins within 256 KiB: check the boundary in `Content-Type`".to_owned()),
+        false => format_error(error.body_text()),
+    };
+    let memory = call.service.memory().request();
+    memory.add_body(UNPARSED_BYTES_MAX)?;
     let idle_max = call.rest.settings.request_timeout;
     let stalled = |_| ApiError::timeout("the snapshot did not arrive in time");
     loop {
@@ -193,13 +198,19 @@ pub(super) async fn receive<P>(
         let Some(mut field) = field else {
             return Err(format_error("a file named `snapshot` is needed".to_owned()));
         };
+        unparsed.clear();
         if field.name() != Some("snapshot") {
+            while let Some(bytes) = tokio::time::timeout(idle_max, field.next()).await.map_err(stalled)? {
+                bytes.map_err(malformed)?;
+                unparsed.clear();
+            }
             continue;
         }
         let mut receiving = call.service.receive_snapshot()?;
         let mut is_text = field.file_name().is_none();
         while let Some(bytes) = tokio::time::timeout(idle_max, field.next()).await.map_err(stalled)? {
             let bytes = bytes.map_err(malformed)?;
+            unparsed.clear();
             is_text = is_text && !bytes.iter().any(u8::is_ascii_control);
             receiving.write(bytes.into()).await?;
         }

@@ -8,7 +8,7 @@ use object_store::path::Path;
 
 use super::store::{CHECKSUM_SUFFIX, is_name};
 use super::{SnapshotBody, SnapshotDescription, SnapshotError};
-use crate::objects::found;
+use crate::objects::{FETCHED_AT_ONCE_MAX, found};
 use crate::place::{Object, Place, existing};
 
 /// Checksums of a list that are fetched at once.
@@ -46,9 +46,9 @@ impl Catalog {
         Ok(is_deleted)
     }
 
-    pub(super) async fn open(&self, name: &str) -> io::Result<Option<SnapshotBody>> {
+    pub(super) async fn open(&self, name: &str, parts_at_once: usize) -> io::Result<Option<SnapshotBody>> {
         match Path::parse(name) {
-            Ok(key) if is_name(name) => self.open_key(key).await,
+            Ok(key) if is_name(name) => self.open_key(key, parts_at_once).await,
             _ => Ok(None),
         }
     }
@@ -57,16 +57,20 @@ impl Catalog {
     pub(super) async fn open_location(&self, location: &str) -> io::Result<Option<SnapshotBody>> {
         let encoded = Some(Path::from(location)).filter(|encoded| encoded.as_ref() != location);
         for key in Path::parse(location).into_iter().chain(encoded) {
-            if let Some(body) = self.open_key(key).await? {
+            if let Some(body) = self.open_key(key, FETCHED_AT_ONCE_MAX).await? {
                 return Ok(Some(body));
             }
         }
         Ok(None)
     }
 
-    async fn open_key(&self, key: Path) -> io::Result<Option<SnapshotBody>> {
+    async fn open_key(&self, key: Path, parts_at_once: usize) -> io::Result<Option<SnapshotBody>> {
         let Some(Object { name, size, .. }) = self.head(&key).await? else { return Ok(None) };
-        Ok(existing(self.0.read(key, size).await)?.map(|chunks| SnapshotBody { name, size: Some(size), chunks }))
+        Ok(existing(self.0.read_in_parts(key, size, parts_at_once).await)?.map(|chunks| SnapshotBody {
+            name,
+            size: Some(size),
+            chunks,
+        }))
     }
 
     pub(super) async fn find(&self, name: &str) -> io::Result<Option<(Path, Object)>> {
@@ -115,7 +119,14 @@ mod tests {
             let route = format!("/archive/{}/a.snapshot", stored.replace('%', "%25"));
             let routes = axum::Router::new().route(&route, axum::routing::get(async || "data"));
             let bucket = Catalog(Place::bucket(&bucket_with(routes).await).unwrap());
-            assert!(Catalog(bucket.0.within(&[name.to_owned()])).open("a.snapshot").await.unwrap().is_some(), "{name}");
+            assert!(
+                Catalog(bucket.0.within(&[name.to_owned()]))
+                    .open("a.snapshot", FETCHED_AT_ONCE_MAX)
+                    .await
+                    .unwrap()
+                    .is_some(),
+                "{name}"
+            );
             for (folder, is_found) in [(name, true), (stored, true), ("other", false)] {
                 let opened = bucket.open_location(&format!("{folder}/a.snapshot")).await.unwrap();
                 assert_eq!(opened.is_some(), is_found, "{folder}");
@@ -133,12 +144,15 @@ mod tests {
         std::os::unix::fs::symlink(directory.join("a.snapshot"), root.path().join("link.snapshot")).unwrap();
         let top = Catalog(Place::Directory(root.path().to_owned()));
         assert_eq!(top.list().await.unwrap(), []);
-        assert!(top.open("link.snapshot").await.unwrap().is_none() && !top.delete("link.snapshot").await.unwrap());
+        assert!(
+            top.open("link.snapshot", FETCHED_AT_ONCE_MAX).await.unwrap().is_none()
+                && !top.delete("link.snapshot").await.unwrap()
+        );
 
         let catalog = Catalog(top.0.within(&[name]));
         let [listed] = &catalog.list().await.unwrap()[..] else { panic!("there is not one snapshot") };
         assert_eq!((listed.name.as_str(), listed.size, listed.checksum.as_deref()), ("a.snapshot", 4, Some("ab")));
-        let download = catalog.open("a.snapshot").await.unwrap().unwrap();
+        let download = catalog.open("a.snapshot", FETCHED_AT_ONCE_MAX).await.unwrap().unwrap();
         assert!(catalog.delete("a.snapshot").await.unwrap());
         assert_eq!(download.chunks.try_concat().await.unwrap(), b"data");
         assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
@@ -148,7 +162,7 @@ mod tests {
     async fn a_snapshot_is_downloaded_in_parts() {
         let whole = [vec![1; FETCHED_BYTES as usize], vec![2; 5]].concat();
         let bucket = Catalog(Place::bucket(&bucket_of(whole.clone()).await).unwrap());
-        let body = bucket.open("a.snapshot").await.unwrap().unwrap();
+        let body = bucket.open("a.snapshot", FETCHED_AT_ONCE_MAX).await.unwrap().unwrap();
         assert_eq!((body.name.as_str(), body.size), ("a.snapshot", Some(whole.len() as u64)));
         let chunks: Vec<Vec<u8>> = body.chunks.try_collect().await.unwrap();
         assert!(chunks.concat() == whole);

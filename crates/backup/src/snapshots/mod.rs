@@ -60,6 +60,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use futures::StreamExt;
 use quiver_control::ControlPlane;
 use quiver_engine::error_conversions::from_read;
 use quiver_engine::{Engine, Rights};
@@ -206,7 +207,10 @@ impl Snapshots {
     /// The snapshot of this name, if there is one.
     pub async fn open_snapshot(&self, of: &SnapshotsOf, name: &str) -> Result<Option<SnapshotBody>, Error> {
         let Some(catalog) = self.catalog_with(of, name).await? else { return Ok(None) };
-        catalog.open(name).await.map_err(failed)
+        let memory = self.engine.memory().request();
+        let body = catalog.open(name, catalog.0.reserve_read(&memory)?).await.map_err(failed)?;
+        // The memory stays charged for as long as the download lasts.
+        Ok(body.map(|body| SnapshotBody { chunks: body.chunks.inspect(move |_| _ = memory.bytes()).boxed(), ..body }))
     }
 
     /// Returns the stored snapshots, and the lineage to which the caller is restricted unless it has global access.

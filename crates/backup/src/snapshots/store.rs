@@ -616,7 +616,8 @@ mod tests {
         let catalog = Catalog(Place::Directory(root.path().to_owned()));
         for _ in 0..100 {
             fs::write(root.path().join(name), b"whole").unwrap();
-            let (first, second, opened) = tokio::join!(catalog.delete(name), catalog.delete(name), catalog.open(name));
+            let (first, second, opened) =
+                tokio::join!(catalog.delete(name), catalog.delete(name), catalog.open(name, 1));
             assert_ne!(first.unwrap(), second.unwrap());
             opened.unwrap();
         }
