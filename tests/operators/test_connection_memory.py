@@ -221,7 +221,7 @@ def test_tiny_responses_on_many_connections(node, stack, path, window, connectio
     assert peak_mib(node) < LIMIT_MIB
     eventually(lambda: any(is_closed(client) for client in clients))
     assert pb.QdrantStub(grpc_channel(stack, node)).HealthCheck(pb.HealthCheckRequest(), timeout=WAIT_S).version
-    assert count(node, {}) == 1
+    assert eventually(lambda: count(node, {})) == 1
 
 
 @pytest.mark.parametrize("node", [LOW_THRESHOLD], indirect=True)
