@@ -484,6 +484,15 @@ def test_many_long_documents_do_not_take_one_search_each(site, is_exact, searche
     assert 0 < response.text.count('"limit":') <= searches_max
 
 
+def test_short_groups_with_very_large_ids_are_filled_by_one_search(site):
+    config = {"vectors": {"size": 1, "distance": "Euclid"}, "hnsw_config": {"m": 0}}
+    node = create_documents(site, config, lambda n: [n], lambda n: 2**63 + n % 1_500, 3_000)
+    body = {"query": [0], "group_by": "indexed"}
+    response = httpx.post(f"{node.url}/collections/c/points/query/groups?explain=true", json=body, timeout=WAIT_S)
+    assert ids_of(response.json()["result"]["groups"]) == [[n, n + 1_500] for n in range(10)]
+    assert re.findall(r'"limit":(\d+)', response.text) == ["64", "64"]
+
+
 def test_groups_are_ordered_although_the_first_search_misses_the_best_one(site):
     rng = np.random.default_rng(0)
     rows = np.repeat(rng.standard_normal((12, 32)), 400, axis=0) + 0.15 * rng.standard_normal((4_800, 32))

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use quiver_core::index::Stop;
 use quiver_meter::Refusal;
 use quiver_model::field_index::FieldIndexKind;
+use quiver_model::filter::Range;
 use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::number::Number;
 use quiver_model::payload::Segment;
 use quiver_model::query::{Group, GroupId, GroupsRequest, QueryLevel, Ranking, WithLookup};
 use quiver_model::{Condition, Filter, Path, PayloadSelector, PointId, Record, ScoredPoint, VectorSelector};
@@ -179,35 +181,39 @@ fn point_of(id: &GroupId) -> Option<PointId> {
     }
 }
 
-/// The integers and texts of groups, and whether these are all of them: conditions have signed 64-bit integers only.
-fn values_of<'g>(ids: impl Iterator<Item = &'g GroupId>) -> (Vec<i64>, Vec<String>, bool) {
-    let (mut integers, mut texts) = (Vec::new(), Vec::new());
-    let mut are_all = true;
+/// Returns the IDs of groups as signed integers, texts, and integers that are too large for a `match` condition.
+fn values_of<'g>(ids: impl Iterator<Item = &'g GroupId>) -> (Vec<i64>, Vec<String>, Vec<u64>) {
+    let (mut integers, mut texts, mut large) = (Vec::new(), Vec::new(), Vec::new());
     for id in ids {
         match id {
             GroupId::Negative(value) => integers.push(*value),
             GroupId::Unsigned(value) => match i64::try_from(*value) {
                 Ok(value) => integers.push(value),
-                Err(_) => are_all = false,
+                Err(_) => large.push(*value),
             },
             GroupId::Text(text) => texts.push(text.clone()),
         }
     }
-    (integers, texts, are_all)
+    (integers, texts, large)
 }
 
 fn matching(path: &Path, operand: Match) -> Condition {
     Condition::Field(FieldCondition { key: path.clone(), predicates: vec![Predicate::Match(operand)] })
 }
 
-/// Points whose field has one of these values.
+/// Returns a filter that the points of these groups pass. Others may pass it too.
 fn in_groups<'g>(path: &Path, ids: impl Iterator<Item = &'g GroupId>) -> Filter {
-    let (integers, texts, are_all) = values_of(ids);
-    if !are_all {
-        return Filter::default();
-    }
-    let alternatives = vec![matching(path, Match::AnyInteger(integers)), matching(path, Match::AnyKeyword(texts))];
-    Filter { should: alternatives, ..Filter::default() }
+    /// Each range is tested on each payload, so neighboring IDs share one if there are more.
+    const RANGES_MAX: usize = 256;
+    let (integers, texts, mut large) = values_of(ids);
+    let mut should = vec![matching(path, Match::AnyInteger(integers)), matching(path, Match::AnyKeyword(texts))];
+    large.sort_unstable();
+    should.extend(large.chunks(large.len().div_ceil(RANGES_MAX).max(1)).map(|ids| {
+        let [gte, lte] = [ids.first(), ids.last()].map(|id| id.map(|id| Number::Integer((*id).into())));
+        let range = Range { gte, lte, gt: None, lt: None };
+        Condition::Field(FieldCondition { key: path.clone(), predicates: vec![Predicate::Range(range)] })
+    }));
+    Filter { should, ..Filter::default() }
 }
 
 /// All points whose field has a value that is none of these groups', and some others.

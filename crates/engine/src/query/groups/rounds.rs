@@ -6,10 +6,13 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
 use quiver_model::query::Direction;
 use quiver_model::{Condition, Filter, PointId};
+use quiver_shard::has_wide_bounds;
+use tokio::time::timeout;
 
 use super::survey::{OpenGroups, Survey};
 use super::{GROWTH, Grouping, HitsOfGroup, Keyed};
@@ -51,6 +54,17 @@ impl<'a> Query<'a> {
     /// Returns the least limit of each prefetch in the first round.
     pub(super) fn limit_min(self) -> usize {
         self.grouping.hit_count().clamp(PREFETCH_LIMIT_MIN, PREFETCH_LIMIT_MAX)
+    }
+
+    /// Returns a filter for groups, or one that all points pass if a node of the first version may have to decode its bounds.
+    pub(super) async fn decodable(self, filter: Filter) -> Filter {
+        /// A node that is down must not delay the query for long.
+        const CHECK_TIME_MAX: Duration = Duration::from_secs(1);
+        if !has_wide_bounds(&filter) {
+            return filter;
+        }
+        let check = Box::pin(self.engine.control.check_after_first_version("groups are searched by large IDs"));
+        if matches!(timeout(CHECK_TIME_MAX, check).await, Ok(Ok(()))) { filter } else { Filter::default() }
     }
 
     pub(super) async fn groups(self) -> Result<Vec<HitsOfGroup>, Error> {

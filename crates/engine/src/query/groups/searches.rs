@@ -105,7 +105,8 @@ impl Searches<'_> {
         let mut short = short_ones(groups);
         self.limit = self.limit.max(short.len().saturating_mul(grouping.group_size));
         while !short.is_empty() {
-            let found = self.run(&narrowed(root, in_groups(&grouping.path, short.iter()))?).await?;
+            let inside = self.query.decodable(in_groups(&grouping.path, short.iter())).await;
+            let found = self.run(&narrowed(root, inside)?).await?;
             grouping.fill(groups, &short, &found.hits)?;
             if found.count < self.limit {
                 break;

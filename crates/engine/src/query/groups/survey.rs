@@ -111,7 +111,8 @@ impl<'a> Survey<'a> {
                 self.candidates.retain(|(hit, _)| !chosen.contains(&hit.id));
                 return Ok(chosen);
             }
-            let among = if self.is_filtered { still_open.filter() } else { Filter::default() };
+            let among =
+                if self.is_filtered { self.query.decodable(still_open.filter()).await } else { Filter::default() };
             // A narrower filter finds other points, which is cheaper than more hits if each takes a read.
             let is_narrower = std::mem::replace(&mut progress, still_open.progress()) < progress;
             let factor = if is_narrower && reads_every_hit(self.query.root) { 1 } else { LOOK_FACTOR };
