@@ -327,6 +327,16 @@ def test_downloads_of_a_snapshot_are_charged(node, stack):
     assert {response[b":status"] for response in client.wait_for_responses(150)} == {b"200", b"429"}
 
 
+def test_the_kernel_takes_little_of_a_response_that_is_not_read(node, stack):
+    """Otherwise, the node would not notice for a long time that a slow client reads."""
+    node.write("c", [1], payload={"text": "x" * 2_000_000})
+    connection = stack.enter_context(contextlib.closing(node.connect()))
+    connection.request("POST", f"{POINTS}/scroll", b"{}", {"Content-Type": "application/json"})
+    assert connection.getresponse().status == 200
+    time.sleep(0.5)
+    assert node.metric("quiver_request_memory_bytes") > 1_900_000
+
+
 def test_an_upload_without_its_boundary_is_rejected_early(node, stack):
     client = stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port), 10))
     head = "Host: x\r\nContent-Type: multipart/form-data; boundary=absent\r\nContent-Length: 1000000000"

@@ -163,7 +163,9 @@ mod tests {
             Body::new(response)
         };
         let (patient, stalled) = (respond(STALL_MAX), respond(STALL_MAX));
-        sleep(WATCH_INTERVAL * 3 / 2).await;
+        sleep(WATCH_INTERVAL / 2).await;
+        assert!(matches!(budget.open().reserve(100 << 20), Err(quiver_meter::Refusal::TooLarge { .. })));
+        sleep(WATCH_INTERVAL).await;
         assert_eq!((budget.held_bytes(), patient.size_hint().exact()), (20 << 20, Some(10 << 20)));
         assert!(axum::body::to_bytes(patient, usize::MAX).await.unwrap() == text);
         let recent = respond(Duration::ZERO);

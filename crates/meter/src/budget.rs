@@ -136,7 +136,7 @@ impl Budget {
         self.allocated_bytes.load(Relaxed)
     }
 
-    /// Returns how many requests have been refused.
+    /// Returns how many requests have been refused because of others.
     pub fn refusal_count(&self) -> u64 {
         self.refusal_count.load(Relaxed)
     }
@@ -242,11 +242,11 @@ impl Budget {
         if self.fits(own, extra, has_reserve) {
             return Ok(());
         }
-        self.refusal_count.fetch_add(1, Relaxed);
         self.has_refused.store(true, Relaxed);
         // A node is rarely without any other request, and large writes make its budget small for a while.
         let bytes_max = self.bytes_beside(&self.other_bytes);
         let is_final = own > bytes_max / 8 * 7 && own > self.bytes_beside(&self.resting_bytes) / 2;
+        self.refusal_count.fetch_add(u64::from(!is_final), Relaxed);
         Err(if is_final { Refusal::TooLarge { bytes_max } } else { Refusal::Busy })
     }
 

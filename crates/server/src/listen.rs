@@ -38,6 +38,10 @@ const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(60);
 /// are soon there when many clients connect at once, and the others try again after a second.
 const BACKLOG: u32 = 4096;
 
+/// The kernel accepts more data once less than this is unsent. With its default of megabytes, a slow reader would seem not to read for minutes.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
+
 /// A bound socket with a limited number of connections.
 pub(super) struct Listener {
     transport: &'static str,
@@ -112,6 +116,10 @@ impl Connection {
         // Responses are small; without this each could wait for the ACK of the previous one.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
+        }
+        #[cfg(target_os = "linux")]
+        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+            tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
         }
         let stream = match tls {
             Some(tls) => tls.accept(stream),
