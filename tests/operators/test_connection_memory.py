@@ -337,6 +337,16 @@ def test_the_kernel_takes_little_of_a_response_that_is_not_read(node, stack):
     assert node.metric("quiver_request_memory_bytes") > 1_900_000
 
 
+def test_an_upload_that_arrives_in_one_piece_is_restored(node, stack):
+    name, connection = call(node, "POST", "/collections/c/snapshots")["name"], stack.enter_context(contextlib.closing(node.connect()))
+    connection.request("GET", f"/collections/c/snapshots/{name}")
+    head = b'--b\r\nContent-Disposition: form-data; name="snapshot"; filename="a"\r\n\r\n'
+    assert len(form := head + connection.getresponse().read() + b"\r\n--b--\r\n") < 8_000
+    connection.request("POST", "/collections/copy/snapshots/upload", form, {"Content-Type": "multipart/form-data; boundary=b"})
+    assert connection.getresponse().status == 200
+    assert call(node, "POST", "/collections/copy/points/count", {}) == {"count": 1}
+
+
 def test_an_upload_without_its_boundary_is_rejected_early(node, stack):
     client = stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port), 10))
     head = "Host: x\r\nContent-Type: multipart/form-data; boundary=absent\r\nContent-Length: 1000000000"

@@ -39,21 +39,23 @@ impl<S: Send + Sync> FromRequest<S> for Form {
 
     async fn from_request(request: Request, state: &S) -> Result<Form, MultipartRejection> {
         let unparsed = Unparsed::default();
-        let counted = unparsed.clone();
-        let paced = move |body: Body| {
-            let chunks = body.into_data_stream().then(move |chunk| {
-                let counted = counted.clone();
-                async move {
-                    // This lets the parser look at each chunk before it gets the next one.
-                    tokio::task::yield_now().await;
-                    if counted.is_too_long() {
-                        return Err(axum::Error::new("the form has too much data outside of its fields"));
-                    }
-                    chunk.inspect(|chunk| _ = counted.0.fetch_add(chunk.len(), Relaxed))
-                }
-            });
-            Body::from_stream(chunks)
-        };
-        Ok(Form { parts: Multipart::from_request(request.map(paced), state).await?, unparsed })
+        let request = request.map(|body| paced(body, unparsed.clone()));
+        Ok(Form { parts: Multipart::from_request(request, state).await?, unparsed })
     }
+}
+
+/// Pauses after each chunk, so that the parser looks at it before it gets the next one. The parser also fails if it sees the end of a short
+/// body together with its first boundary.
+fn paced(body: Body, unparsed: Unparsed) -> Body {
+    let start = (body.into_data_stream(), unparsed, false);
+    Body::from_stream(futures::stream::unfold(start, |(mut chunks, unparsed, has_begun)| async move {
+        if has_begun {
+            tokio::task::yield_now().await;
+        }
+        let chunk = match chunks.next().await? {
+            _ if unparsed.is_too_long() => Err(axum::Error::new("the form has too much data outside of its fields")),
+            chunk => chunk.inspect(|chunk| _ = unparsed.0.fetch_add(chunk.len(), Relaxed)),
+        };
+        Some((chunk, (chunks, unparsed, true)))
+    }))
 }
