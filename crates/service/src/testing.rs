@@ -2,10 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use quiver_control::{RunningShard, ShardRoute};
 use quiver_core::index::Stop;
 use quiver_runtime::task;
@@ -28,7 +29,7 @@ fn stall(started: &Sender<()>, released: &Receiver<()>) {
 }
 
 impl Service {
-    /// Blocks `count` search threads.
+    /// Blocks `count` regular search threads.
     pub fn stall_searches(&self, count: usize) -> Stalled {
         self.engine.pool().merge_lanes();
         let (started, starts) = channel();
@@ -37,11 +38,18 @@ impl Service {
             let (sender, released) = channel();
             release.push(sender);
             let (service, started) = (self.clone(), started.clone());
+            let released = Arc::new(Mutex::new(released));
+            // A spare thread may take the job while the regular ones are still ending earlier jobs. It is then tried again.
             let job = move |_: &Stop| {
-                stall(&started, &released);
-                Ok(())
+                let is_spare = std::thread::current().name().is_some_and(|name| name.starts_with("search-spare"));
+                if !is_spare {
+                    stall(&started, &released.lock());
+                }
+                Ok(is_spare)
             };
-            task::spawn(async move { service.engine.pool().run("a stall", None, job).await });
+            task::spawn(async move {
+                while let Ok(true) = service.engine.pool().run("a stall", None, job.clone()).await {}
+            });
         }
         (0..count).for_each(|_| starts.recv_timeout(PATIENCE).unwrap());
         Stalled { _release: release }
