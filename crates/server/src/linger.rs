@@ -13,13 +13,6 @@ use tokio::time::{Sleep, sleep};
 
 const LINGER_MAX: Duration = Duration::from_secs(10);
 
-/// Returns whether data has arrived that the server has not read, such as the rest of a request with invalid headers. It discards one byte.
-pub(super) fn is_sending(stream: &mut (impl AsyncRead + Unpin), context: &mut Context<'_>) -> bool {
-    let mut byte = [0];
-    let mut buffer = ReadBuf::new(&mut byte);
-    Pin::new(stream).poll_read(context, &mut buffer).is_ready() && !buffer.filled().is_empty()
-}
-
 /// The time between the last response of a connection and the closing of its socket.
 pub(super) struct Linger(Pin<Box<Sleep>>);
 

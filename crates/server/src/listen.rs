@@ -24,7 +24,7 @@ use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
 use super::Failure;
-use super::linger::{Linger, is_sending};
+use super::linger::Linger;
 use super::rest_buffer::RestBuffer;
 
 /// An HTTP/1 connection without a request is closed after this time. Load balancers reuse idle connections for up to 60
@@ -193,11 +193,13 @@ impl AsyncWrite for Connection {
         self.unless_closed(flushed, cx)
     }
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Connection { stream, state, linger, .. } = &mut *self;
+        let Connection { stream, state, rest_buffer, linger, .. } = &mut *self;
         if linger.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
-        if state.poll_must_close(cx) || (linger.is_none() && !state.has_unread_body() && !is_sending(stream, cx)) {
+        // hyper rejects a head that is too long before any handler sees it.
+        let may_be_sending = state.has_unread_body() || rest_buffer.as_ref().is_some_and(RestBuffer::has_had_long_head);
+        if !may_be_sending || state.poll_must_close(cx) {
             return Poll::Ready(Ok(()));
         }
         linger.get_or_insert_with(Linger::begin).poll(stream, cx)

@@ -57,6 +57,10 @@ impl RestBuffer {
         Poll::Ready(Ok(()))
     }
 
+    pub(super) fn has_had_long_head(&self) -> bool {
+        self.account.is_some()
+    }
+
     pub(super) fn end_head(&mut self) {
         self.head_bytes = 0;
     }
