@@ -22,7 +22,7 @@ const PROGRESS_BYTES: usize = 1 << 10;
 const UNREAD_COUNT: u64 = 32;
 /// A connection may be closed after it has been unused for this long, if the node refuses requests or writes.
 const UNUSED_IF_REFUSING: Duration = Duration::from_secs(2);
-/// The same, if unread responses only take much memory.
+/// A connection may be closed after this long if unread responses take much memory, but the node still serves all requests.
 const UNUSED_IF_CONGESTED: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

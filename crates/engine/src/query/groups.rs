@@ -1,6 +1,6 @@
 //! Groups hits by a field (docs/protocol.md, "Groups").
 //!
-//! Queries without prefetches are grouped in [`searches`], and the others in [`rounds`].
+//! Queries without prefetches or MMR are grouped in [`searches`], and the others in [`rounds`].
 
 mod rounds;
 mod searches;
